@@ -245,8 +245,14 @@ bool Balancer::has_prospect(const Fleet& fleet) noexcept {
 }
 
 bool Balancer::has_substitute(FleetId fleet, AgentId agent) const noexcept {
-  const auto other = best_untried(*fleets_[fleet], {&agent, 1});
-  return other != fleets_[fleet]->keys.end() && other->tier < Tier::suspect;
+  const Fleet& all = *fleets_[fleet];
+  for (auto key = all.keys.begin(); key != all.keys.end() && key->tier < Tier::suspect; ++key) {
+    const AgentId other = all.members[key->index].agent;
+    if (other != agent && agents_[other].suspect_until == kLongAgo) {  // only a success or a move clears that
+      return true;
+    }
+  }
+  return false;
 }
 
 // ---- choosing

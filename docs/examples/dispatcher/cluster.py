@@ -5,6 +5,7 @@ needs the registry key's signature. An entry belongs to the key that first signe
 the same key, which lets each of them renew or remove any agent.
 """
 
+import asyncio
 import os
 import secrets
 import time
@@ -35,15 +36,15 @@ registry = DistributedRegistry(
 )
 
 known_models: set[str] = set()
-started_at = time.monotonic()
+heartbeats_due_at = time.monotonic() + 7  # until then, a new gateway may not have heard from every agent
 
 
-def check_model(capability: str) -> None:
+async def check_model(capability: str) -> None:
     """Respond with 404 to an unknown model. One that was known stays so, since its agent may be restarting."""
-    if capability not in known_models and not registry.find_by_capability(capability):
-        # A new gateway may not have got the agent's heartbeat yet. OpenAI's clients obey these headers.
-        retry = {"X-Should-Retry": "true", "Retry-After": "5"} if time.monotonic() < started_at + 10 else None
-        raise HTTPException(404, "no agent has this model", retry)
+    while capability not in known_models and not registry.find_by_capability(capability):
+        if time.monotonic() > heartbeats_due_at:
+            raise HTTPException(404, "no agent has this model")
+        await asyncio.sleep(0.1)
     known_models.add(capability)
 
 
@@ -69,8 +70,8 @@ def slots_of(entry: RegistryEntry) -> int | None:
 @agent_routes.put("/{name}", status_code=204)
 async def register(name: str, agent: Agent) -> None:
     """Register an agent for two minutes. A heartbeat is the same request, so it can go to any gateway."""
-    capabilities = [f"{SLOTS}{agent.slots}", *(MODEL + model for model in agent.models), *agent.kinds]
-    await registry.register_local(name, name, str(agent.url), capabilities)
+    known_models.update(models := [MODEL + model for model in agent.models])
+    await registry.register_local(name, name, str(agent.url), [f"{SLOTS}{agent.slots}", *models, *agent.kinds])
 
 
 @agent_routes.delete("/{name}", status_code=204)

@@ -9,6 +9,7 @@ from json import JSONDecodeError
 from typing import Annotated, Any, Literal
 
 from fastapi import FastAPI, Header, HTTPException, Request
+from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse, Response, StreamingResponse
 from opentelemetry import propagate, trace
 from pydantic import BaseModel, ValidationError
@@ -69,7 +70,7 @@ class Routing(BaseModel):  # all that the gateway reads of a request
 async def forward(tenant: Tenant, request: Request) -> Response:
     await check_limit(tenant)
     routing = Routing.model_validate_json(body := await request.body())
-    check_model(model := MODEL + routing.model)
+    await check_model(model := MODEL + routing.model)
     key, path = routing.prompt_cache_key, request.scope["route"].path
     with fair_priority(tenant) as priority:
         call = router.call(body, capability=model, key=key, priority=priority, wait=5, path=path, read_response=False)
@@ -144,6 +145,11 @@ def error_response(status: int, message: str, headers: Mapping[str, str] | None 
 @app.exception_handler(HTTPException)
 async def refused(request: Request, error: HTTPException) -> Response:
     return error_response(error.status_code, error.detail, error.headers)
+
+
+@app.exception_handler(RequestValidationError)
+async def bad_argument(request: Request, error: RequestValidationError) -> Response:
+    return error_response(422, "; ".join(f"{each['loc'][-1]}: {each['msg']}" for each in error.errors()))
 
 
 @app.exception_handler(ValidationError)

@@ -151,6 +151,11 @@ TEST_F(Balancing, OnlyAnotherHealthyAgentIsASubstitute) {
   fail(2, Seconds{1});
   EXPECT_FALSE(balancer_.has_substitute(fleet_, 0));
   EXPECT_TRUE(balancer_.has_substitute(fleet_, 2));
+  balancer_.advance(Seconds{2});
+  EXPECT_FALSE(balancer_.has_substitute(fleet_, 0));
+  balancer_.begin_send(2);
+  balancer_.end_send(2, true);
+  EXPECT_TRUE(balancer_.has_substitute(fleet_, 0));
 }
 
 TEST_F(Balancing, NoCallWaitsForAgentsThatAreDown) {

@@ -54,7 +54,8 @@ class Gateway:
             mock.patch.dict(os.environ, settings),
             mock.patch("peercore.metrics.prometheus.REGISTRY", CollectorRegistry()),
         ):
-            sys.modules.update(cluster=_load("cluster"), fairness=_load("fairness"))
+            self.cluster = _load("cluster")
+            sys.modules.update(cluster=self.cluster, fairness=_load("fairness"))
             try:
                 self.module = _load("gateway")
             finally:

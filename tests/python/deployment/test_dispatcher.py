@@ -6,6 +6,7 @@ The later tests run gateways in this process, with agents that stream, are full,
 import asyncio
 import gc
 import json
+import math
 import os
 import re
 import runpy
@@ -13,7 +14,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
@@ -406,27 +406,30 @@ async def test_only_models_are_listed_and_called(gateway, stack):
     listed = (await gateway.client.get("/v1/models")).json()["data"]
     assert [model["id"] for model in listed] == ["embedder", "llama3:8b", "shouter"]
     assert (await gateway.client.post(CHAT_PATH, json={"model": "llama3:8b"})).json() == "ann"
+    gateway.cluster.heartbeats_due_at = 0
     for name in "shuoter", "upper", "slots:10", "":
-        assert (await gateway.client.post(CHAT_PATH, json={"model": name})).status_code == 404
+        response = await gateway.client.post(CHAT_PATH, json={"model": name})
+        assert (response.status_code, response.json()) == (404, {"error": {"message": "no agent has this model"}})
     for body in b"", b"[]", b"{}", b'{"model": 1}', b'{"model": "shouter"', b'{"model": "\xff"}':
         assert (await gateway.client.post(CHAT_PATH, content=body)).status_code == 400
     assert gateway.module.router._call_figures()["calls"].keys() == {"model:llama3:8b"}
+    del gateway.client.headers["X-Tenant"]
+    assert "X-Tenant: Field required" in (await gateway.client.post(CHAT_PATH, json=CHAT)).json()["error"]["message"]
 
 
 @pytest.mark.integration
 async def test_a_chat_survives_a_restart_of_the_gateway_or_of_its_only_agent(gateway, stack):
-    cluster = gateway.module.check_model.__globals__
-    for age_s, should_retry in (0, "true"), (60, None):
-        cluster["started_at"] = time.monotonic() - age_s
-        response = await gateway.client.post(CHAT_PATH, json=CHAT)
-        assert (response.status_code, response.headers.get("X-Should-Retry")) == (404, should_retry)
-        assert response.json() == {"error": {"message": "no agent has this model"}}
-    await gateway.register("ann", url := await serve(stack, replying("done")))
-    assert (await gateway.client.post(CHAT_PATH, json=CHAT)).status_code == 200
-    await gateway.client.delete("/agents/ann", headers=gateway.as_agent)
+    url = await serve(stack, replying("done"))
+    gateway.cluster.heartbeats_due_at = math.inf
     chat = asyncio.create_task(gateway.client.post(CHAT_PATH, json=CHAT))
-    await gateway.until_metric("peercore_router_waiting_calls", 1, MODEL)
-    await gateway.register("ann", url)
+    assert not (await asyncio.wait([chat], timeout=0.3))[0]
+    await gateway.register("ann", url, ["shouter", "unused"])
+    assert (await chat).status_code == 200
+    gateway.cluster.heartbeats_due_at = 0
+    await gateway.client.delete("/agents/ann", headers=gateway.as_agent)
+    chat = asyncio.create_task(gateway.client.post(CHAT_PATH, json={"model": "unused"}))
+    await gateway.until_metric("peercore_router_waiting_calls", 1, "(other)")
+    await gateway.register("ann", url, ["unused"])
     assert (await chat).status_code == 200
 
 

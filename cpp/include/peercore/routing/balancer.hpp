@@ -94,7 +94,7 @@ class Balancer {
   [[nodiscard]] bool is_member(FleetId fleet, AgentId agent) const noexcept;
   /// Whether a member is worth waiting for. Otherwise the fleet has an *outage*.
   [[nodiscard]] bool has_prospect(FleetId id) const noexcept { return has_prospect(*fleets_[id]); }
-  /// Whether another member, which is neither unreachable nor ejected, could take this agent's jobs.
+  /// Whether another member could take this agent's jobs. One that was not reached counts again after a success.
   [[nodiscard]] bool has_substitute(FleetId fleet, AgentId agent) const noexcept;
 
   // Choosing.
