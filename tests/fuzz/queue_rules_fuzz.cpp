@@ -225,7 +225,7 @@ class Run {
       case 12:
         return both([now = now_](Queue& q) { return q.cleanup(24h, {kAll}, now); });
       case 13:
-        return both([filter = filter(), now = now_](Queue& q) { return q.replay(filter, {kAll}, now + 1h, now); });
+        return both([filter = filter(), now = now_](Queue& q) { return q.replay(filter, now + 1h, now); });
       case 14:
         return both([filter = filter()](Queue& q) { return q.purge(filter, {kAll}); });
       default:

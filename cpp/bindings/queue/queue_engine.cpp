@@ -258,12 +258,12 @@ using Class = py::class_<Engine>;
       return queue.cleanup(microseconds{max_age_us}, {limit, after_row}, now);
     });
   });
-  type.def("replay", [](Engine& engine, LoopIo& io, const py::dict& filter, std::int64_t expires_at_us,
-                        const MaybeTime& at, std::int64_t after_row, std::size_t limit) {
-    return engine.write(io, [=, filter = filter_of(filter), now = instant_of(at)](Queue& queue) {
-      return queue.replay(filter, {limit, after_row}, Instant{microseconds{expires_at_us}}, now);
-    });
-  });
+  type.def("replay",
+           [](Engine& engine, LoopIo& io, const py::dict& filter, std::int64_t expires_at_us, const MaybeTime& at) {
+             return engine.write(io, [filter = filter_of(filter), expires_at_us, now = instant_of(at)](Queue& queue) {
+               return queue.replay(filter, Instant{microseconds{expires_at_us}}, now);
+             });
+           });
   type.def("purge", [](Engine& engine, LoopIo& io, const py::dict& filter, std::int64_t after_row, std::size_t limit) {
     return engine.write(
         io, [=, filter = filter_of(filter)](Queue& queue) { return queue.purge(filter, {limit, after_row}); });

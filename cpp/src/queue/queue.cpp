@@ -514,10 +514,10 @@ Result<bool> Queue::sweep_orphans(std::size_t limit) {
   return swept_ != 0;
 }
 
-Result<SliceResult> Queue::replay(const Filter& filter, RowSlice slice, Instant expires_at, Instant now) {
+Result<std::int64_t> Queue::replay(const Filter& filter, Instant expires_at, Instant now) {
   usage_.forget();
   created_until_.clear();
-  return store_.revive(filter, slice, to_text(expires_at), to_text(now));
+  return store_.revive(filter, to_text(expires_at), to_text(now));
 }
 
 Result<SliceResult> Queue::purge(const Filter& filter, RowSlice slice) {

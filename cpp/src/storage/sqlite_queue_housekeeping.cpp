@@ -342,28 +342,29 @@ Result<SliceResult> SqliteQueueStore::erase(const Filter& filter, queue::RowSlic
   return slice ? delete_rows(slice.value()) : slice.error();
 }
 
-Result<SliceResult> SqliteQueueStore::revive(const Filter& filter, queue::RowSlice rows, std::string_view expires_at,
-                                             std::string_view due_at) {
+// Not in slices, or a worker would send the first slice before a more urgent message of a later one.
+Result<std::int64_t> SqliteQueueStore::revive(const Filter& filter, std::string_view expires_at,
+                                              std::string_view due_at) {
   Filter failed = filter;
   failed.status = filter.status.value_or("failed");
   if (failed.status != "failed") {
-    return SliceResult{};
+    return std::int64_t{0};
   }
-  const auto slice = find_slice(failed, rows);
-  if (!slice) {
-    return slice.error();
-  }
-  std::string sql = "UPDATE messages SET status = 'pending', retry_count = 0, next_retry_at = ?3, ";
+  std::string sql = "UPDATE messages AS m SET status = 'pending', retry_count = 0, next_retry_at = ?6, ";
   sql += extras_.failed_at ? "failed_at = NULL, " : "";
   sql +=
-      "delivered_at = NULL, error_message = NULL, expires_at = CASE WHEN expires_at < ?2 THEN ?2 ELSE expires_at END "
-      "WHERE id = ?1";
-  Statement& update = statement(sql);
+      "delivered_at = NULL, error_message = NULL, expires_at = CASE WHEN expires_at < ?5 THEN ?5 ELSE expires_at END "
+      "WHERE m.id = ?4";
+  Statement& update = statement(sql + conditions_of(failed));
   first_pending_.reset();
-  for (const StoredRow row : slice.value().rows()) {
-    PEERCORE_RETURN_IF_ERROR(update.run(row.id, expires_at, due_at));
-  }
-  return slice.value().result();
+  std::int64_t revived = 0;
+  const auto revive_row = [&](StoredRow row) -> Result<bool> {
+    const auto updated = update.run(failed.status, failed.recipient, failed.created_before, row.id, expires_at, due_at);
+    revived += updated ? updated.value() : 0;
+    return updated ? Result<bool>(true) : updated.error();
+  };
+  PEERCORE_RETURN_IF_ERROR(for_each_candidate(failed, {Limits::kUnlimited, kFirstRow}, revive_row));
+  return revived;
 }
 
 // ---- usage

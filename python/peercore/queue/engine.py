@@ -14,7 +14,7 @@ type Call[T] = tuple[Awaitable[T], Any]
 """The future of a started operation, on the running loop, and an opaque ticket for `Engine.withdraw`."""
 Messages = list[QueuedMessage]
 SliceResult = tuple[int, int, int | None]
-"""How many rows a slice has changed, how many of them were pending, and the next slice's `after_row`, or None at the
+"""How many rows a slice has deleted, how many of them were pending, and the next slice's `after_row`, or None at the
 end. A slice that has read too many other rows ends before its `limit`, perhaps without a change."""
 ClaimFields = tuple[
     Sequence[QueuedMessage], str, float | None, Sequence[str], Sequence[tuple[str, bool]], Sequence[str]
@@ -136,9 +136,7 @@ class Engine(Protocol):
     def set_peer(self, peer: str, online: bool, at: int | None, /) -> Call[None]: ...
     def cleanup(self, max_age_us: int, at: int | None, after_row: int, limit: int, /) -> Call[SliceResult]: ...
     def purge(self, filter_: Filter, after_row: int, limit: int, /) -> Call[SliceResult]: ...
-    def replay(
-        self, filter_: Filter, expires_us: int, at: int | None, after_row: int, limit: int, /
-    ) -> Call[SliceResult]: ...
+    def replay(self, filter_: Filter, expires_us: int, at: int | None, /) -> Call[int]: ...
     def import_records(
         self, columns: list[str], rows: list[list[Any]], attempts: Attempts, /
     ) -> Call[tuple[int, int]]: ...

@@ -3,7 +3,7 @@
 v1.2's queue works without an explicit open, and even after a close. The engine is therefore created on demand. The
 subclasses run its operations through `_read` and `_write`, which also withdraw a call if the caller is cancelled.
 
-A *watcher* is a delivery worker's callback for changes in the queue. A *slice* is one transaction of a large change.
+A *watcher* is a delivery worker's callback for changes in the queue. A *slice* is one transaction of a large delete.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ logger = get_logger("services.persistent_offline_queue")
 
 BEFORE_ALL_ROWS = -(2**63)
 _SLICE = 2000
-"""Rows changed in one transaction, at first."""
+"""Rows deleted in one transaction, at first."""
 _MAX_SLICE = 32_000
 _QUICK_SLICE_S = 0.5
 """After a slice faster than this, the next is larger, because each commit rewrites much of the index of ids."""
@@ -102,17 +102,12 @@ class QueueHandle:
         self._initialized = True
         return response
 
-    async def _write_in_slices(
-        self,
-        change: Callable[[Engine, int, int], Call[SliceResult]],
-        on_slice: Callable[[int, int], None],
-        *,
-        deletes: bool = True,
+    async def _delete_in_slices(
+        self, delete: Callable[[Engine, int, int], Call[SliceResult]], on_pending: Callable[[int], None]
     ) -> int:
-        """Change many messages in small transactions, so that other writers get the lock. Return their number.
+        """Repeat a delete in small transactions, so that other writers get the lock. Return the rows deleted.
 
-        `change(engine, after_row, limit)` starts one slice. `on_slice` gets the number of its messages, and how many of
-        them were pending. If it `deletes` them, their attempts and leases are deleted afterwards.
+        `delete(engine, after_row, limit)` starts one slice. `on_pending` gets the number of its pending messages.
         """
         size = _SLICE
         max_size = _MAX_SLICE if self._url is None else _SLICE  # only a file also bounds the bytes of a slice
@@ -127,17 +122,17 @@ class QueueHandle:
                         raise
                     size = max_size = size // 2  # a smaller journal may still fit on a full disk
 
-        def next_slice(engine: Engine) -> Call[SliceResult]:
-            return change(engine, after_row, size)
+        def delete_slice(engine: Engine) -> Call[SliceResult]:
+            return delete(engine, after_row, size)
 
-        changed = 0
+        deleted = 0
         after_row = BEFORE_ALL_ROWS
         locked_s = 0.0  # since the last pause
         while True:
             began = time.monotonic()
-            count, pending, cursor = await write_slice(next_slice)
-            changed += count
-            on_slice(count, pending)
+            count, pending, cursor = await write_slice(delete_slice)
+            deleted += count
+            on_pending(pending)
             if cursor is None:
                 break
             after_row = cursor
@@ -147,9 +142,9 @@ class QueueHandle:
             if locked_s >= _LOCK_POLL_S and self._url is None:
                 await asyncio.sleep(_LOCK_POLL_S)
                 locked_s = 0.0
-        while deletes and await write_slice(lambda engine: engine.sweep_orphans(size)):
+        while await write_slice(lambda engine: engine.sweep_orphans(size)):
             pass
-        return changed
+        return deleted
 
     async def _read[T](self, operation: Callable[[Engine], Call[T]]) -> T:
         """Run a read operation of the engine and return its result."""

@@ -124,8 +124,8 @@ class QueueInspection(QueueHandle):
 
         Each message is due at once, and its retry count is reset. It does not expire within the next 72 hours.
 
-        The call works in batches, oldest first, so the file is never locked for long. Workers may start on the first
-        batch before the last one is pending. If the call fails or is cancelled, repeat it for the remaining messages.
+        The call is one transaction, so that the messages keep their order. Other writers wait for it, so replay a very
+        large number of them one recipient at a time.
 
         Parameters
         ----------
@@ -142,16 +142,10 @@ class QueueInspection(QueueHandle):
         if not self._initialized:
             await self.initialize()  # to know the server's time
         expires = round(self._time() * 1e6) + REPLAY_LIFETIME_S * 1_000_000
-
-        def wake_workers(count: int, _pending: int) -> None:
-            if count:
-                self._notify(recipient_id, False)
-
-        return await self._write_in_slices(
-            lambda engine, after_row, limit: engine.replay(filter_, expires, self._now_us(), after_row, limit),
-            wake_workers,
-            deletes=False,
-        )
+        replayed = await self._write(lambda engine: engine.replay(filter_, expires, self._now_us()))
+        if replayed:
+            self._notify(recipient_id, False)
+        return replayed
 
     async def _count(self, filter_: Filter) -> dict[str, int]:
         """Return the numbers of the matching messages by status."""
@@ -214,13 +208,13 @@ class QueueInspection(QueueHandle):
     async def _purge(self, filter_: Filter) -> int:
         recall = Recall(filter_["recipient_id"], frozenset(filter_["message_ids"]) or None)
 
-        def recall_deleted(_count: int, pending_count: int) -> None:
+        def recall_deleted(pending_count: int) -> None:
             if pending_count:
                 self._recall(recall)
 
         try:
-            return await self._write_in_slices(
-                lambda engine, after_row, limit: engine.purge(filter_, after_row, limit), recall_deleted
+            return await self._delete_in_slices(
+                lambda engine, after_row, limit: engine.purge(filter_, after_row, limit), on_pending=recall_deleted
             )
         except BaseException:  # a cancelled or failed write may still have been committed
             if filter_["status"] == "pending":

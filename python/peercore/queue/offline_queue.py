@@ -438,9 +438,9 @@ class PersistentOfflineQueue(QueueInspection):
             await self._dead_letter_expired(now)
         expired: list[int] = []
         try:
-            return await self._write_in_slices(
+            return await self._delete_in_slices(
                 lambda engine, after_row, limit: engine.cleanup(max_age, now, after_row, limit),
-                lambda _count, pending: expired.append(pending),
+                on_pending=expired.append,
             )
         finally:  # the slices before an error are gone too
             if count := sum(expired):

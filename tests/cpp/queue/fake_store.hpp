@@ -473,24 +473,21 @@ class FakeStore final : public QueueStore, public FakeTable {
     return erase_if(slice, [&](const Row& row) { return matches(filter, row); });
   }
 
-  Result<SliceResult> revive(const Filter& filter, RowSlice slice, std::string_view expires_at,
-                             std::string_view due_at) override {
+  Result<std::int64_t> revive(const Filter& filter, std::string_view expires_at, std::string_view due_at) override {
     if (fails()) {
       return Errc::store_io;
     }
-    SliceResult revived;
+    std::int64_t revived = 0;
     for (Row& row : rows) {
-      if (!revived.more && row.row > slice.after_row && row.status == Status::failed && matches(filter, row)) {
+      if (row.status == Status::failed && matches(filter, row)) {
         row.status = Status::pending;
         row.retry_count = 0;
         row.next_retry_at = std::string(due_at);
         row.failed_at.reset();
-        const bool had_delivery = std::exchange(row.delivered_at, std::nullopt).has_value();
+        row.delivered_at.reset();
         row.error.reset();
         row.expires_at = row.expires_at ? std::max(*row.expires_at, std::string(expires_at)) : row.expires_at;
-        revived.delivered += had_delivery ? 1 : 0;
-        revived.last_row = row.row;
-        revived.more = std::cmp_equal(++revived.total, slice.limit);
+        ++revived;
       }
     }
     return revived;

@@ -128,17 +128,16 @@ TEST_F(Housekeeping, ReplayMakesFailedMessagesPendingAgain) {
   fail("b");
   store_.row("a").retry_count = 4;
   EXPECT_EQ(queue_
-                .replay({.status = {}, .recipient = {}, .created_before = {}, .message_ids = {"a", "waiting"}}, {10},
+                .replay({.status = {}, .recipient = {}, .created_before = {}, .message_ids = {"a", "waiting"}},
                         kNow + 5h, kNow + 1h)
-                .value()
-                .total,
+                .value(),
             1);
   EXPECT_EQ(store_.row("a").status, Status::pending);
   EXPECT_EQ(store_.row("a").retry_count, 0);
   EXPECT_EQ(store_.row("a").next_retry_at, to_text(kNow + 1h)) << "due at once";
   EXPECT_EQ(store_.row("a").expires_at, to_text(kNow + 5h));
   EXPECT_EQ(store_.row("b").status, Status::failed);
-  EXPECT_EQ(queue_.replay({}, {10}, kNow, kNow).value().total, 1);
+  EXPECT_EQ(queue_.replay({}, kNow, kNow).value(), 1);
   EXPECT_EQ(store_.row("b").expires_at, to_text(kLatest));
 }
 

@@ -333,7 +333,7 @@ TEST(QueueErrors, OfTheStoreAreHandedOn) {
       [&](Queue& queue) { return code(queue.take_due(9, true, Lease{"me", to_text(kLatest)}, kNow + 1h)); },
       [&](Queue& queue) { return code(queue.peer_online("bob", 9, Lease{"me", to_text(kLatest)}, kNow)); },
       [&](Queue& queue) { return code(queue.cleanup(1h, {100}, kNow + 1000h)); },
-      [&](Queue& queue) { return code(queue.replay({}, {10}, kNow, kNow)); },
+      [&](Queue& queue) { return code(queue.replay({}, kNow, kNow)); },
       [&](Queue& queue) { return code(queue.purge({}, {100})); },
       [&](Queue& queue) { return code(queue.claim({"me", 1min, 9, 9, {}, {}, true}, kNow)); },
       [&](Queue& queue) { return code(queue.claim({"me", 1min, 9, 9, {}, {{"bob", true}}, true}, kNow)); },

@@ -197,7 +197,7 @@ TEST_F(QueueHousekeeping, RevivedMessagesAreAsNew) {
   put("a", "pending", "retry_count = 4, next_retry_at = 'x', expires_at = '2020-01-01 00:00:00+00:00'");
   put("b", "delivered");
   ASSERT_TRUE(store_.set_failed(1, "why", kNowText));
-  EXPECT_EQ(store_.revive({}, {10}, "2027-02-01 00:00:00+00:00", kNowText).value().total, 1);
+  EXPECT_EQ(store_.revive({}, "2027-02-01 00:00:00+00:00", kNowText).value(), 1);
   const auto message = *store_.find("a").value();
   EXPECT_EQ(message.status, queue::Status::pending);
   EXPECT_EQ(message.retry_count, 0);

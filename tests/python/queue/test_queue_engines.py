@@ -141,8 +141,7 @@ class Program:
         return sorted(iter(self.watch.take, None))
 
     async def replay(self):
-        failed = ALL_ROWS | {"status": "failed"}
-        return await self.engine.replay(failed, self.at + 1000 * SECOND, self.at, BEFORE_ALL_ROWS, 1000)[0]
+        return await self.engine.replay(ALL_ROWS | {"status": "failed"}, self.at + 1000 * SECOND, self.at)[0]
 
     async def import_record(self):
         time = datetime.fromtimestamp(self.at // SECOND, UTC).isoformat(" ")

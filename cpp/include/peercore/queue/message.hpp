@@ -85,7 +85,7 @@ struct Stats {
   std::int64_t scheduled = 0;  ///< not part of any other count
 };
 
-/// The messages that one slice of a cleanup, a purge or a replay has changed, by their earlier status.
+/// The messages that one slice of a cleanup or a purge has deleted.
 struct SliceResult {
   std::int64_t total = 0;
   std::int64_t pending = 0;    ///< of the total

@@ -156,7 +156,7 @@ class Queue {
   /// Deletes a slice of what is past its time; call again after its last row while there is `more`. It deletes no
   /// pending message while the ExpiryWatch is active.
   [[nodiscard]] Result<SliceResult> cleanup(std::chrono::microseconds max_age, RowSlice slice, Instant now);
-  [[nodiscard]] Result<SliceResult> replay(const Filter& filter, RowSlice slice, Instant expires_at, Instant now);
+  [[nodiscard]] Result<std::int64_t> replay(const Filter& filter, Instant expires_at, Instant now);
   [[nodiscard]] Result<SliceResult> purge(const Filter& filter, RowSlice slice);
   /// Deletes attempts and leases that the two have left behind, if any, going through `limit` attempts; call again
   /// while it returns true.

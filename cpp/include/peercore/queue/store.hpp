@@ -210,8 +210,7 @@ class QueueStore {
   virtual Result<CountedSlice> count(const Filter& filter, std::int64_t after_row) = 0;
   virtual Result<SliceResult> erase(const Filter& filter, RowSlice slice) = 0;
   /// Failed messages become pending again: no retries behind them, due at `due_at`, expiring at `expires_at` or later.
-  virtual Result<SliceResult> revive(const Filter& filter, RowSlice slice, std::string_view expires_at,
-                                     std::string_view due_at) = 0;
+  virtual Result<std::int64_t> revive(const Filter& filter, std::string_view expires_at, std::string_view due_at) = 0;
 
   // -- usage
   /// No more rows than this are in the file: the span of the row ids.

@@ -104,8 +104,8 @@ class SqliteQueueStore final : public queue::QueueStore {
   Result<bool> insert_record(std::span<const std::string> columns, const queue::Record& record) override;
   Result<queue::CountedSlice> count(const queue::Filter& filter, std::int64_t after_row) override;
   Result<queue::SliceResult> erase(const queue::Filter& filter, queue::RowSlice rows) override;
-  Result<queue::SliceResult> revive(const queue::Filter& filter, queue::RowSlice rows, std::string_view expires_at,
-                                    std::string_view due_at) override;
+  Result<std::int64_t> revive(const queue::Filter& filter, std::string_view expires_at,
+                              std::string_view due_at) override;
 
   Result<std::size_t> row_bound() override;
   Result<queue::Usage> usage(std::string_view recipient, bool with_bytes) override;

@@ -65,7 +65,8 @@ async def _build(server: Server, queue_id: int) -> str:
             statements.insert(0, f"DROP INDEX CONCURRENTLY {state['schema']}.peercore_due")
         if is_shared or not state["may_build"]:
             cause = "it connects through a pooler" if is_shared else "its user lacks the rights"
-            return f"{cause}. As the tables' owner, run: {' '.join('; '.join(statements).split())}"
+            script = " ".join("; ".join(statements).split())
+            return f"{cause}. As the tables' owner, and one statement at a time, run: {script}"
         for statement in statements:
             await db.run(connection.execute(statement))
         return ""

@@ -16,11 +16,11 @@ from peercore.outbox.store import ALONE, SUSPECT, Generation, Verdict
 from peercore.queue.engine import Attempts, Filter, SliceResult
 from peercore.queue.errors import MessageIdConflict
 from peercore.queue.postgres import reads, rows, scheduled
-from peercore.queue.postgres.schema import DELIVERED, STILL_PENDING
+from peercore.queue.postgres.schema import DELIVERED
 from peercore.queue.postgres.session import QueueSession
 from peercore.queue.records import SCHEDULED, with_escaped_payload
 
-_MAX_LOOKED_AT = 10_000  # rows in one query of a purge or a replay
+_MAX_LOOKED_AT = 10_000  # rows in one query of a purge
 _UNLEASED = "lease_owner = NULL, lease_until = NULL"
 _ADD_ATTEMPT = "INSERT INTO peercore_attempts (message, attempted_at, error_message) VALUES ($1, $2, $3)"
 _FAILED = f"WITH noted AS ({_ADD_ATTEMPT}) UPDATE peercore_messages SET {{}}, {_UNLEASED} WHERE id = $1"
@@ -271,23 +271,19 @@ async def _delete(db: QueueSession, condition: str, values: list[Any], limit: in
     return changed(await db.connection.execute(sql, *values, limit))
 
 
-async def replay(
-    db: QueueSession, filter_: Filter, expires_us: int, at: int | None, after_row: int, limit: int
-) -> SliceResult:
-    condition, values, cursor = await _next_slice(db, filter_, after_row, limit)
+async def replay(db: QueueSession, filter_: Filter, expires_us: int, at: int | None) -> int:
+    condition, values = reads.where(filter_)
     now = f"${len(values) + 1}"
     expiry = f"${len(values) + 2}"
     sql = f"""UPDATE peercore_messages SET status = 'pending', retry_count = 0, next_retry_at = {now}, failed_at = NULL,
         delivered_at = NULL, error_message = NULL,
         expires_at = CASE WHEN expires_at < {expiry} THEN {expiry} ELSE expires_at END
-        WHERE {condition} AND NOT ({STILL_PENDING})"""
+        WHERE {condition} AND status <> 'pending'"""
     db.last_free_id = 0  # messages become pending without new row ids, so `admission` has to check the limits again
     db.positions.end_period()
     async with db.transaction():
-        count = changed(await db.connection.execute(sql, *values, await db.now(at), rows.instant(expires_us)))
-        if count:
-            await db.announce(None)
-    return count, 0, cursor
+        await db.announce(None)
+        return changed(await db.connection.execute(sql, *values, await db.now(at), rows.instant(expires_us)))
 
 
 async def import_records(

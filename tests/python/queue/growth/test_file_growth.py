@@ -8,10 +8,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from queue_files import DAY, HOUR, NOW, execute, put, text_of
+from queue_files import DAY, HOUR, NOW, put, text_of
 
 from peercore.errors import QueueFull
-from peercore.queue import handle
 from peercore.services.persistent_offline_queue import DeliveryWorker, PersistentOfflineQueue
 
 pytestmark = pytest.mark.integration
@@ -165,14 +164,10 @@ async def test_a_count_by_age_adds_up_its_slices(queue):
     assert counts == {"delivered": COUNT, "failed": COUNT}
 
 
-async def test_a_replay_works_in_slices_and_takes_no_message_twice(queue, queue_path, monkeypatch):
-    monkeypatch.setattr(handle, "_SLICE", 10)
-    monkeypatch.setattr(handle, "_MAX_SLICE", 10)
+async def test_no_worker_can_see_a_part_of_a_replay(queue):
     replay = asyncio.ensure_future(queue.replay())
-    await asyncio.sleep(0)
-    while not execute(queue_path, "SELECT 1 FROM messages WHERE message_id = 'failed 0' AND status = 'pending'"):
-        await asyncio.sleep(0)
-    execute(queue_path, "UPDATE messages SET status = 'failed' WHERE message_id = 'failed 0'")
-    assert not replay.done()
+    seen = set()
+    while not replay.done():
+        seen.add((await queue.purge(status="failed", dry_run=True)).get("failed", 0))
     assert await replay == COUNT
-    assert [message.message_id for message in await queue.dead_letters()] == ["failed 0"]
+    assert seen <= {0, COUNT}

@@ -1,4 +1,4 @@
-"""Purges and replays on PostgreSQL, whose slices look at a bounded number of rows."""
+"""Purges on PostgreSQL, whose slices look at a bounded number of rows."""
 
 from datetime import UTC, datetime
 
@@ -50,13 +50,6 @@ async def test_a_purge_takes_all_that_match(queue, monkeypatch, looked_at, filte
     kept = [n for n in range(90) if not is_deleted(n)]
     assert sum((await queue.purge(**filters)).values()) == 90 - len(kept)
     assert await numbers(queue) == kept
-
-
-@each_window
-async def test_a_replay_takes_all_that_match(queue, monkeypatch, looked_at):
-    monkeypatch.setattr(writes, "_MAX_LOOKED_AT", looked_at)
-    assert await queue.replay(recipient_id="b") == 24
-    assert await numbers(queue, status="failed") == [5, 20, 35, 50, 65, 80]
 
 
 async def test_a_slice_that_finds_nothing_ends_too(queue, monkeypatch):
