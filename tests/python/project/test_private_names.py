@@ -21,7 +21,7 @@ IN_PYTHON = [
     (
         "node/runtime.py outbox/outbox.py pool/websocket/link.py ratelimit/redis_client.py ratelimit/token_queue.py "
         "multi_hop/dispatch.py multi_hop/file.py multi_hop/router.py routing/fan_out.py "
-        "mesh/tasks/attempt.py",
+        "mesh/tasks/attempt.py outbox/life_cycle.py",
         "_get_running_loop",
         "Returns None where the public function would raise.",
     ),
@@ -30,7 +30,6 @@ IN_PYTHON = [
     ("base/open_files.py", "_sockets", "Lets a server notice that it has no file descriptor left."),
     ("mesh/tasks/child.py", "_ready _scheduled", "Finds the callbacks that a job has left behind."),
     ("mesh/tasks/exits.py", "_context _exception", "Finds the job whose callback or task has raised SystemExit."),
-    ("outbox/store.py", "_result", "The public method would silence a task's unretrieved exception."),
     # The rest of the standard library
     ("__init__.py", "_sqlite3", "Loads Python's SQLite before the extension can load another."),
     ("mesh/tasks/child.py", "_threads_queues", "Tells an executor's threads from others."),
