@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import sqlite3
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -14,7 +15,6 @@ from peercore.cli.failures import reported
 from peercore.cli.node import print_json, run_async, termination
 from peercore.cli.node_options import (
     PEER_IDS,
-    KeyFile,
     Listen,
     NetworkKey,
     Relays,
@@ -24,14 +24,11 @@ from peercore.cli.node_options import (
     stun_and_turn,
 )
 from peercore.cli.program import PROGRAM
-from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES, DEFAULT_TTL_S, Mailbox
+from peercore.mailbox.server import DEFAULT_MAX_BYTES, DEFAULT_MAX_MESSAGES, Mailbox
 from peercore.node.errors import NodeError
 from peercore.queue.offline_queue import PersistentOfflineQueue
 
 _EPILOG = f"""\
-Always pass --identity. Messages are bound to the mailbox's peer id. Without --identity, the id changes on restart and
-stored messages become undeliverable.
-
 {exit_codes("The mailbox could not listen or could not open its queue.")}
 
 \b
@@ -53,11 +50,18 @@ def serve(
             PEER_IDS,
         ),
     ],
+    identity: Annotated[
+        Path,
+        option(
+            "FILE",
+            "The private key file, which determines the mailbox's peer id. Created if it does not exist. Keep it, "
+            "because stored messages are bound to that id.",
+        ),
+    ],
     queue: Annotated[
         str, typer.Argument(help="The file or postgresql:// URL to store messages in.")
     ] = "data/mailbox.db",
     listen: Listen = None,
-    identity: KeyFile = None,
     max_messages: Annotated[
         int, typer.Option(min=1, metavar="N", help="The maximum number of messages stored per recipient.")
     ] = DEFAULT_MAX_MESSAGES,
@@ -65,9 +69,14 @@ def serve(
         int, typer.Option(min=1, metavar="N", help="The maximum number of bytes stored per recipient.")
     ] = DEFAULT_MAX_BYTES,
     ttl: Annotated[
-        float,
-        typer.Option(min=0.001, metavar="SECONDS", help="The time to live of an undelivered message, in seconds."),
-    ] = DEFAULT_TTL_S,
+        float | None,
+        typer.Option(
+            min=0.001,
+            metavar="SECONDS",
+            help="The time to live of an undelivered message, in seconds. Default: no limit, but a recipient's full "
+            "box deletes messages that are over 30 days old to make room.",
+        ),
+    ] = None,
     network_key: NetworkKey = None,
     relays: Relays = None,
     stun: Stun = None,
@@ -78,23 +87,18 @@ def serve(
     The mailbox stores messages until their recipients fetch them, and cannot decrypt them. The first line of output is
     a JSON object with the node's peer id and addresses. Runs until Ctrl-C or SIGTERM.
     """
-    if not ttl < math.inf:
+    if ttl is not None and not ttl < math.inf:
         raise typer.BadParameter(f"{ttl} is not a number of seconds", param_hint="--ttl")
     servers = stun_and_turn(stun, turn, listen or [])
     with reported("mailbox", sqlite3.Error, NodeError):
         with wrong_usage("QUEUE"):
             store = PersistentOfflineQueue(queue)
         node = listening_node(identity, network_key, listen, relays, **servers)
-        run_async(
-            _serve(node, store, identity is None, allow=allow, max_messages=max_messages, max_bytes=max_bytes, ttl=ttl)
-        )
+        run_async(_serve(node, store, allow=allow, max_messages=max_messages, max_bytes=max_bytes, ttl=ttl))
 
 
-async def _serve(node: Node, queue: PersistentOfflineQueue, is_temporary: bool, **options: Any) -> None:
+async def _serve(node: Node, queue: PersistentOfflineQueue, **options: Any) -> None:
     end = termination(is_server=True)
     async with node, queue, Mailbox(node, queue, **options):
-        if is_temporary:
-            warning = "without --identity the mailbox's id changes on every restart, and stored messages are lost"
-            typer.echo(f"Warning: {warning}", err=True)
         print_json({"peer_id": node.peer_id, "addresses": node.addresses})
         await end.wait()

@@ -39,6 +39,7 @@ class Mail:
     failing_since: float = math.inf
     interruptions: int = 0  # deliveries that got no response
     lane: str = ""  # the messages of one lane keep their order; by default it is the sender
+    stored: float = math.inf  # when a mailbox accepted it
 
 
 @dataclass(slots=True)

@@ -101,7 +101,7 @@ class MailboxClient(Protocol):
             Any value that `peercore.cbor` encodes in less than 10 MiB.
         ttl
             The seconds after which the mailbox deletes the message if it is still undelivered. The mailbox's own
-            ``ttl`` is both the default and the maximum.
+            ``ttl``, if it has one, is both the default and the maximum.
 
         Raises
         ------
@@ -184,6 +184,7 @@ class MailboxClient(Protocol):
     def on_link(self, peer_id: str, up: bool) -> None:
         """Register again when the link to the mailbox is lost."""
         if peer_id == self.mailbox_peer_id and not up:
+            self._recipients.clear()  # the mailbox may restart with another TTL
             self._is_due.set()
 
     # -- requests

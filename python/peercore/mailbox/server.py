@@ -27,7 +27,7 @@ from peercore.base.options import check_int, check_seconds
 from peercore.base.waiting import is_set_within
 from peercore.identity import PUBLIC_KEY_BYTES, check_peer_id, peer_id_of
 from peercore.mailbox.backlog import Mail
-from peercore.mailbox.box import Box, End
+from peercore.mailbox.box import Box, End, Quota
 from peercore.mailbox.envelope import LEAVE_TIMEOUT_S, MAX_SEALED_BYTES, REQUEST_TYPE, delivery_type
 from peercore.mailbox.errors import REFUSALS, MailboxError, MailboxFull, NotAllowed, UnknownRecipient
 from peercore.node.errors import MessageTooLarge, NodeError
@@ -43,12 +43,11 @@ if TYPE_CHECKING:
 logger = get_logger("peercore.mailbox")
 
 
-DEFAULT_TTL_S = 72 * 3600.0
 DEFAULT_MAX_MESSAGES = 10_000
 DEFAULT_MAX_BYTES = 256 << 20
 _KEYS = "mailbox-keys"  # the recipient of the rows that hold public keys
 _NEVER = "9999-01-01 00:00:00"
-_MAX_TTL_S = 100 * 365 * 86_400.0
+_MAX_TTL_S = 100 * 365 * 86_400.0  # stands for no TTL, since letters and rows need a finite expiry
 _MAINTAIN_S = 2.0
 _READ_RETRY_S = 1.0
 
@@ -80,7 +79,8 @@ class Mailbox(Protocol):
     max_messages, max_bytes
         How many messages, and how many bytes, may wait for each recipient.
     ttl
-        The seconds after which an undelivered message is deleted.
+        The seconds after which an undelivered message is deleted. With None, messages wait indefinitely, but a
+        recipient's full box deletes those that are over 30 days old to make room for new ones.
 
     Raises
     ------
@@ -96,7 +96,7 @@ class Mailbox(Protocol):
         *,
         max_messages: int = DEFAULT_MAX_MESSAGES,
         max_bytes: int = DEFAULT_MAX_BYTES,
-        ttl: float = DEFAULT_TTL_S,
+        ttl: float | None = None,
     ) -> None:
         super().__init__(node)
         if not isinstance(allow, Iterable):
@@ -105,15 +105,16 @@ class Mailbox(Protocol):
         for peer_id in [allow] if isinstance(allow, str) else allow:
             check_peer_id(peer_id)
             self._clients[peer_id] = _Client()
-        self._max_messages = check_int("max_messages", max_messages)
-        self._max_bytes = check_int("max_bytes", max_bytes)
-        self._ttl = min(check_seconds("ttl", ttl), _MAX_TTL_S)
+        self._quota = Quota(
+            check_int("max_messages", max_messages), check_int("max_bytes", max_bytes), evicts=ttl is None
+        )
+        self._ttl = _MAX_TTL_S if ttl is None else min(check_seconds("ttl", ttl), _MAX_TTL_S)
         self._internals = QueueInternals(queue)
         if (on_full := self._internals.options.on_full) != "error":
             harm = "stop all deliveries" if on_full == "block" else "delete accepted mail"
             raise ValueError(f"a queue with on_full={on_full!r} would {harm} when it is full: use on_full='error'")
         self._queue = queue
-        self._boxes: dict[str, Box] = {}  # also of recipients that are no longer allowed, whose messages expire
+        self._boxes: dict[str, Box] = {}  # also of recipients that are no longer allowed
         self._is_open = self._is_loaded = False
         self._throttle = LogThrottle(1, 60.0)
         names = ("stored", "found", *get_args(End), *(f"refused_{reason}" for reason in REFUSALS))
@@ -126,7 +127,8 @@ class Mailbox(Protocol):
         ``stored`` counts the messages that clients have sent. ``found`` counts the messages that were in the queue at
         the start, or that an operator has replayed. Each of those messages is in exactly one of ``waiting``,
         ``delivered``, ``dead``, ``expired`` and ``purged``. ``delivered`` means that the recipient's handler has
-        returned, and ``purged`` means that an operator has deleted the message.
+        returned, and ``purged`` means that an operator has deleted the message. ``expired`` includes the messages that
+        a full box has deleted.
 
         The keys that begin with ``refused_`` count the refused requests by reason. ``online`` is the number of clients
         that are registered at the moment.
@@ -195,7 +197,7 @@ class Mailbox(Protocol):
 
     def _box(self, recipient: str) -> Box:
         if recipient not in self._boxes:
-            self._boxes[recipient] = Box(self._queue, recipient, self._counts)
+            self._boxes[recipient] = Box(self._queue, recipient, self._quota, self._counts)
         return self._boxes[recipient]
 
     def _make_private(self) -> None:
@@ -221,7 +223,7 @@ class Mailbox(Protocol):
                 await box.maintain(stats.by_recipient.get(recipient, 0))
                 if client := self._clients.get(recipient):
                     client.wakeup.set()
-            if stats.failed:  # the queue would keep them, and their share of the quota, for a week
+            if stats.failed and not self._quota.evicts:  # nothing else would free their share of the quota
                 oldest = datetime.fromtimestamp(clock.wall(), UTC) - timedelta(seconds=self._ttl)
                 await self._queue.purge(status="failed", older_than=oldest)
         except sqlite3.Error as error:
@@ -258,9 +260,9 @@ class Mailbox(Protocol):
                 return [self._key(recipient), self._ttl]
             case ["put", str(recipient), bytes(sealed), float(ttl)] if ttl > 0:
                 self._key(recipient)  # raises unless the recipient is allowed and known
-                if len(sealed) > (limit := min(MAX_SEALED_BYTES, self._max_bytes)):
+                if len(sealed) > (limit := min(MAX_SEALED_BYTES, self._quota.max_bytes)):
                     raise MessageTooLarge(f"the message takes {len(sealed)} bytes, and the mailbox's limit is {limit}")
-                await self._box(recipient).put(sender, sealed, min(ttl, self._ttl), self._max_messages, self._max_bytes)
+                await self._box(recipient).put(sender, sealed, min(ttl, self._ttl))
                 self._clients[recipient].wakeup.set()
             case _:
                 raise MailboxError("the mailbox does not know this request")

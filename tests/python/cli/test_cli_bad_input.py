@@ -183,12 +183,13 @@ REFUSED: dict[str, list[tuple[list[str], int, str]]] = {
     ],
     "mailbox": [([], 2, ""), (["nonsense"], 2, "nonsense")],
     "mailbox serve": [
-        (["--allow", PEER, "--ttl", "nan"], 2, "--ttl"),
-        (["mysql://db/mail", "--allow", PEER], 2, "mysql"),
+        (["--allow", PEER, "--identity", "mailbox.pem", "--ttl", "nan"], 2, "--ttl"),
+        (["mysql://db/mail", "--allow", PEER, "--identity", "mailbox.pem"], 2, "mysql"),
         ([], 2, "--allow"),
+        (["--allow", PEER], 2, "--identity"),
         (["--allow", "bob"], 2, "bob"),
-        (["rubbish", "--allow", "0" * 64], 1, "not a database"),
-        (["--allow", "0" * 64, "--listen", "nonsense"], 2, "nonsense"),
+        (["rubbish", "--allow", PEER, "--identity", "../mailbox.pem"], 1, "not a database"),
+        (["--allow", PEER, "--identity", "mailbox.pem", "--listen", "nonsense"], 2, "nonsense"),
     ],
     "mesh": [([], 2, ""), (["nonsense"], 2, "nonsense")],
     "mesh stream": [

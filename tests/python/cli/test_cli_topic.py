@@ -23,8 +23,8 @@ def run(*words):
 
 
 @contextlib.contextmanager
-def serving(*words, stderr=None):
-    with subprocess.Popen([*PROGRAM, *words], stdout=subprocess.PIPE, stderr=stderr, text=True) as process:
+def serving(*words):
+    with subprocess.Popen([*PROGRAM, *words], stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process, json.loads(process.stdout.readline())
         finally:
@@ -49,13 +49,6 @@ def test_pub_fails_where_no_node_has_topics():
     with serving("node") as (_, about):
         done = run("topic", "pub", "t", "1", "--join", about["addresses"][0])
     assert (done.returncode, "no node with topics" in done.stderr) == (1, True)
-
-
-def test_a_mailbox_without_an_identity_warns(tmp_path):
-    words = ["mailbox", "serve", str(tmp_path / "mail.db"), "--allow", "0" * 64]
-    with serving(*words, stderr=subprocess.PIPE) as (process, _):
-        process.terminate()
-        assert "without --identity" in process.stderr.read()
 
 
 async def test_what_a_mailbox_has_accepted_survives_kill_9(tmp_path):

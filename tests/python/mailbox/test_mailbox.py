@@ -19,6 +19,7 @@ from benchmarks import servers
 from peercore import Node, cbor
 from peercore.mailbox import Mailbox, MailboxClient, MailboxError, MailboxFull, NotAllowed, UnknownRecipient
 from peercore.mailbox import backlog as backlog_module
+from peercore.mailbox import box as box_module
 from peercore.mailbox import client as client_module
 from peercore.mailbox import server as server_module
 from peercore.mailbox.envelope import REQUEST_TYPE, Letter, seal_letter
@@ -29,6 +30,7 @@ from peercore.sealing import seal
 MAILBOX, ALICE, BOB, CAROL, STRANGER = map(identity, range(1, 6))
 SAMPLES = Path(__file__).parents[2] / "data/mailbox"
 GUARD = next(SAMPLES.glob("*.cbor"))
+DAY = 86_400
 
 
 class Post:
@@ -59,6 +61,19 @@ class Post:
     async def register(self, who):
         async with self.client(who):
             pass
+
+    async def store(self, *payloads, days_ago):
+        """Leave notes for Bob, as a mailbox with default options did some days ago."""
+        async with self.mailbox(lambda: time.time() - days_ago * DAY), self.client(ALICE) as alice:
+            if not await self.queue.records(recipient_id=BOB.peer_id):  # or he would get that mail
+                await self.register(BOB)
+            for payload in payloads:
+                await alice.send(BOB.peer_id, "note", payload)
+
+    async def collect(self):
+        async with self.client(BOB):
+            await self.until_empty()
+        return self.payloads
 
     async def until_empty(self):
         while await self.queue.records(recipient_id=BOB.peer_id):
@@ -410,7 +425,94 @@ async def test_a_quota_holds_over_a_restart_and_for_one_recipient(post, quota):
         await alice.send(BOB.peer_id, "note", bytes(1000))
 
 
-async def test_an_expired_message_is_not_delivered_and_frees_its_quota(post):
+async def test_mail_waits_for_years_and_a_replayed_dead_letter_too(any_post, quick):
+    post = any_post
+    await post.store("waiting", "replayed", days_ago=1000)
+    async with post.mailbox() as mailbox:
+        _, row = await post.queue.records(recipient_id=BOB.peer_id)
+        await post.queue._give_up(row["message_id"], "refused")
+        await mailbox._maintain()
+        assert await post.queue.replay() == 1
+    async with post.mailbox(lambda: time.time() + 1000 * DAY):
+        assert await post.collect() == ["waiting", "replayed"]
+
+
+async def test_a_full_box_deletes_only_mail_of_30_days_the_oldest_first_and_says_so(any_post, caplog):
+    post = any_post
+    await post.store("oldest", "old", days_ago=31)
+    await post.store("recent", days_ago=29)
+    async with post.mailbox(max_messages=3) as mailbox, post.client(CAROL) as carol:
+        await carol.send(BOB.peer_id, "note", "new")
+        assert f"The box of {BOB.peer_id} is full, so 1 undelivered" in caplog.text
+        assert len(await post.queue.records(recipient_id=BOB.peer_id)) == 3
+        assert await post.collect() == ["old", "recent", "new"]
+    assert mailbox.get_stats()["expired"] == 1
+    await post.store("recent", days_ago=29)
+    async with post.mailbox(max_messages=1), post.client(CAROL) as carol:
+        with pytest.raises(MailboxFull):
+            await carol.send(BOB.peer_id, "note")
+
+
+async def test_a_full_box_deletes_as_many_bytes_as_it_needs_and_none_in_vain(post):
+    await post.store(b"a" * 1000, b"b" * 1000, b"c" * 1000, days_ago=31)
+    await post.store(b"d" * 1000, days_ago=0)
+    async with post.mailbox(max_bytes=5600) as mailbox, post.client(ALICE) as alice:
+        with pytest.raises(MailboxFull):
+            await alice.send(BOB.peer_id, "note", bytes(5000))
+        assert mailbox.get_stats()["waiting"] == 4
+        await alice.send(BOB.peer_id, "note", b"e" * 2000)
+        assert [each[:1] for each in await post.collect()] == [b"c", b"d", b"e"]
+
+
+async def test_an_old_dead_letter_makes_room(post):
+    await post.store("dead", days_ago=31)
+    async with post.mailbox(max_messages=1) as mailbox, post.client(ALICE) as alice:
+        (row,) = await post.queue.records(recipient_id=BOB.peer_id)
+        await post.queue._give_up(row["message_id"], "refused")
+        await alice.send(BOB.peer_id, "note", "new")
+        assert await post.collect() == ["new"]
+    assert mailbox.get_stats()["expired"] == 0
+
+
+async def test_mail_ages_while_the_mailbox_runs_but_stays_while_its_handler_runs(post, monkeypatch):
+    monkeypatch.setattr(box_module, "_EVICTABLE_DAYS", 0)
+    begun = asyncio.Event()
+
+    async def never_ends(_):
+        begun.set()
+        await asyncio.Event().wait()
+
+    async with post.mailbox(max_messages=2), post.client(ALICE) as alice:
+        async with post.client(BOB, never_ends) as bob:
+            await alice.send(BOB.peer_id, "note", "running")
+            await begun.wait()
+            for payload in ("old", "new"):
+                await alice.send(BOB.peer_id, "note", payload)
+            await bob.node.stop(timeout=0)
+        assert await post.collect() == ["running", "new"]
+
+
+async def test_with_a_ttl_a_full_box_deletes_nothing(post):
+    await post.store("old", days_ago=31)
+    async with post.mailbox(max_messages=1, ttl=90 * DAY), post.client(ALICE) as alice:
+        with pytest.raises(MailboxFull):
+            await alice.send(BOB.peer_id, "note")
+
+
+async def test_a_running_sender_forgets_the_ttl_of_a_mailbox_that_has_restarted_without_one(post):
+    async with contextlib.AsyncExitStack() as clients:
+        async with post.mailbox(ttl=DAY):
+            await post.register(BOB)
+            alice = await clients.enter_async_context(post.client(ALICE))
+            await alice.send(BOB.peer_id, "note", "expires")
+        await until(lambda: not alice.node.links)
+        async with post.mailbox():
+            await alice.send(BOB.peer_id, "note", "stays")
+    async with post.mailbox(lambda: time.time() + 2 * DAY):
+        assert await post.collect() == ["stays"]
+
+
+async def test_an_expired_message_is_not_delivered_and_frees_its_quota(post, caplog):
     async with post.mailbox(max_messages=1) as mailbox, post.client(ALICE) as alice:
         await post.register(BOB)
         await alice.send(BOB.peer_id, "note", "old", ttl=0.01)
@@ -420,6 +522,7 @@ async def test_an_expired_message_is_not_delivered_and_frees_its_quota(post):
             await post.until_empty()
     assert post.payloads == ["new"]
     assert mailbox.get_stats()["expired"] == 1
+    assert "has expired undelivered" in caplog.text
 
 
 async def test_a_mailbox_cannot_substitute_a_key(post):

@@ -20,7 +20,7 @@ from tests.python.release import surface
 DATA = Path(__file__).parents[2] / "data"
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 # The breaks since the last release. Each has an upgrade step in the changelog.
-INTENDED_BREAKS = set()
+INTENDED_BREAKS = {"peercore.mailbox:Mailbox: the default of ttl was 259200.0, is None"}
 
 
 def breaks(released, present):
