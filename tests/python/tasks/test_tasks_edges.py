@@ -174,12 +174,15 @@ def test_an_interrupt_fails_a_job_unless_a_signal_has_raised_it(tmp_path, loop, 
 
 
 @pytest.mark.parametrize("end", [leave, interrupt])
-@pytest.mark.parametrize(("in_subtask", "expected"), [(False, 1), (True, hooks.MAX_RESTARTS + 1)])
+@pytest.mark.parametrize(("in_subtask", "expected"), [(False, 2), (True, hooks.MAX_RESTARTS + 1)])
 def test_a_hook_that_exits_does_not_do_so_at_every_start(tmp_path, in_subtask, expected, end):
     class Report(Echo):
         async def success(self, result):
             calls.append(result)
-            await (asyncio.gather(end()) if in_subtask else end())
+            if in_subtask:
+                await asyncio.gather(end())
+            elif len(calls) == 1:  # an ordinary failure, which is retried
+                await end()
 
     async def main():
         async with Mesh(tmp_path, create=True, listen=None) as mesh:

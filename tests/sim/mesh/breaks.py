@@ -180,6 +180,9 @@ BREAKS = {
     ),
     "retries-return-to-their-worker": Break("mesh/tasks/retries.py", "_AVOID_S = 30.0", "_AVOID_S = 0.0", ("tasks",)),
     "postponed-jobs-do-not-wait": Break("mesh/tasks/submitter.py", "job.postpone(advice)", "pass", ("tasks",)),
+    "a-failed-hook-is-dropped": Break(
+        "mesh/tasks/hooks.py", 'if advice == "never" or is_passed_on:', "if True:", ("tasks",)
+    ),
     "only-one-worker-is-asked": Break("mesh/tasks/search.py", "_GROWTH = 4", "_GROWTH = 1", ("tasks",)),
     "equal-needs-count-once": Break("mesh/tasks/room.py", "need * count", "need", ("tasks",)),
     "a-waiting-attempt-isolates": Break("mesh/tasks/job_waits.py", "  on_job_wait()", "  pass", ("tasks", "kill")),

@@ -12,6 +12,7 @@ roles, and both run on the mesh's event loop. One job passes through these files
    *outcome*, which is the serialized result or error. The worker *holds* the attempt until it is told to "drop" it.
 5. The submitter retries a failure (retries.py) or a lost attempt (blame.py). Otherwise it stores the outcome, which
    makes the job *final*. hooks.py calls the task's `success` or `failure` *hook*, after which the job is *settled*.
+   A hook that raises waits for its retry in hook_queue.py.
 
 recovery.py resumes stored jobs after a restart. Members that share PostgreSQL also take over a dead member's jobs, so a
 job's *owner* may differ from its *author* (authors.py, orphaned_jobs.py). schedules/ submits periodic jobs,

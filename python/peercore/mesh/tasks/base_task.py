@@ -49,12 +49,16 @@ class BaseTask:
     def success(self, result: Any) -> Any:
         """Receive the result on the submitter. The mesh calls this method at least once for a job that is done.
 
-        The override may be async or synchronous. A synchronous one runs on the event loop. If it raises
-        `peercore.errors.RetryLater`, it runs again after that delay. Any other exception is only logged.
+        The override may be async or synchronous. A synchronous one runs on the event loop. If it raises, it is retried
+        after 1 s, and the delay doubles up to a day. Raise `peercore.errors.RetryLater` to choose the delay, or
+        `peercore.errors.DoNotRetry` to give up.
         """
 
     def failure(self, error: Any) -> Any:
-        """Receive the `TaskFailed` of a job that has failed permanently or was cancelled. It runs like `success`."""
+        """Receive the `TaskFailed` of a job that has failed permanently or was cancelled.
+
+        It runs like `success`, but is not retried if it raises `error` itself.
+        """
 
     def progress(self, fraction: float) -> Awaitable[None]:
         """Report how much is done, from 0 to 1. A synchronous `process` calls it without `await`."""

@@ -96,6 +96,7 @@ class Recovery:
     def lose(self, ids: Collection[str]) -> None:
         """Stop scheduling jobs that this member no longer owns, and follow them as foreign jobs."""
         for job_id in ids:
+            self._submitter.hooks.queue.discard(job_id)
             if job := self._submitter.jobs.pop(job_id, None):
                 self._submitter.release(job)
                 self._follow(job)

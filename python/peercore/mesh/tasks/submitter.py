@@ -64,7 +64,7 @@ class Submitter:
     Attributes
     ----------
     jobs
-        Its own jobs that are not settled.
+        Its own jobs that are not settled, except those that hook_queue.py has unloaded.
     unfinished
         Those of them that have no outcome.
     placed
@@ -85,7 +85,7 @@ class Submitter:
         self.foreign: WeakValueDictionary[str, JobState] = WeakValueDictionary()
         self.last_ended: deque[list[Any]] = deque(maxlen=_SUMMARIES_KEPT)
         self._unsaved: dict[JobState, None] = {}  # changes that may be lost, and are saved in the next round
-        self.hooks = Hooks(host, self._owns, self._save_hook_count, self._on_settled, store)
+        self.hooks = Hooks(host, self.jobs, self._owns, self._save_hook_count, self._on_settled, store)
         self.blame = CrashDetector(host, self._on_verdict)
         self.keys = Keys(wire, store, self._on_key_change)
         self._numbers = itertools.count(1)
@@ -123,7 +123,7 @@ class Submitter:
                 job.notify()
 
     def _warn_of_dropped_work(self) -> None:
-        counts = {"unfinished job": len(self.unfinished), "postponed hook": self.hooks.postponed}
+        counts = {"unfinished job": len(self.unfinished), "postponed hook": len(self.hooks.queue)}
         dropped = [f"{count} {noun}{'s' if count > 1 else ''}" for noun, count in counts.items() if count]
         if dropped:
             remedy = "To keep its jobs across a shutdown, give it a state directory or a tasks_url"
@@ -171,6 +171,7 @@ class Submitter:
     def own(self, job: JobState, *, is_new: bool) -> None:
         """Make a stored job one of `jobs`."""
         assert job.id not in self.jobs or self.jobs[job.id].is_final, "only a final job gives its id to another"
+        self.hooks.queue.discard(job.id)
         self.jobs[job.id] = job
         job.number = next(self._numbers)
         job.since = self._wire.loop.time()

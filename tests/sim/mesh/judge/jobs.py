@@ -80,6 +80,7 @@ class Job(Operation):
     is_abandoned: that `map` has had to cancel it.
     postponement_s: the delay of each `RetryLater` that its task or hook raises.
     hook_postponements: how many runs of its hook raise `RetryLater`. postponed_hooks: those that have done so.
+    hook_retries: how often a hook that raises is to be retried. failed_hooks: the runs that have asked for that.
     items: how many each attempt emits. cleanup_s: how long its code goes on after a cancellation.
     child: a job for which its attempts wait first, if their worker can read that one.
     """
@@ -100,6 +101,8 @@ class Job(Operation):
         self.postponement_s = 0.0
         self.hook_postponements = 0
         self.postponed_hooks: list[Run] = []
+        self.hook_retries = 0
+        self.failed_hooks: list[Run] = []
         self.after: list[Job] = []
         self.child: Job | None = None
         self.attempts: list[Attempt] = []

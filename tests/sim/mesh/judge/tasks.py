@@ -60,6 +60,8 @@ if TYPE_CHECKING:
 HOOK_GRACE_S = 2.0
 _HOOK_STARTS = 4
 """A hook is given up after the process has died this many times while running it."""
+_MIN_HOOK_BACKOFF_S = 0.8
+"""The first delay of 1 s, less its jitter."""
 _SILENT_S = 29.0
 """A running owner keeps its jobs for 30 s without the database. One second of that is tolerance."""
 _INPUT_OVERHEAD_BYTES = 100
@@ -199,11 +201,20 @@ class TaskRules(Rules):
             if run in job.postponed_hooks and is_undisturbed:
                 due_at = run.ended + job.postponement_s
                 yield Finding("hook-retry-later", following.begun > due_at - TIMER_SLACK_S, [job])
+            if run in job.failed_hooks and is_undisturbed and run.ended < run.app.removed_at:
+                failures = sum(each.app is run.app and each.ended < run.ended for each in job.failed_hooks)
+                due_at = run.ended + _MIN_HOOK_BACKOFF_S * 2**failures
+                yield Finding("hook-backoff", following.begun > due_at - TIMER_SLACK_S, [job])
 
         for run in job.hooks:
             owner_ids = [app.peer_id for app in self.jobs.owners(job, 0, run.begun)]
             yield Finding("hook-on-owner", run.app.peer_id in owner_ids, [job])
-            if run.outcome == RAISED and run.ended < min(run.app.removed_at, run.app.stopping_at):
+            may_be_throttled = run in job.failed_hooks and (run is not job.hooks[0] or run.app is not job.app)
+            if (
+                run.outcome == RAISED
+                and not may_be_throttled
+                and run.ended < min(run.app.removed_at, run.app.stopping_at)
+            ):
                 is_logged = run.app.has_logged(f"job {job.mesh_id!r} failed", run.ended, logging.ERROR)
                 yield Finding("hook-error-logged", is_logged, [job])
             if run.begun < run.app.stopping_at and run.ended < run.app.removed_at:
@@ -211,7 +222,7 @@ class TaskRules(Rules):
 
     def _is_hook_stored(self, job: Job, run: Run) -> bool:
         """Return whether a hook has finished, and its member has had the time to store that."""
-        if run in job.postponed_hooks:
+        if _stays_due(job, run):
             return False
         app = run.app
         stored_by = run.ended + TRAVEL_S
@@ -331,7 +342,11 @@ def _has_finished_hook(job: Job) -> bool:
     """Return whether a hook has run to its end, without being postponed, since the job was last repeated."""
     repeated_at = max((each.begun for each in job.repeats if each.seen), default=0)
     ended = (run for run in job.hooks if run.outcome in (RETURNED, RAISED) and not was_postponed(run))
-    return any(run.begun > repeated_at and run not in job.postponed_hooks for run in ended)
+    return any(run.begun > repeated_at and not _stays_due(job, run) for run in ended)
+
+
+def _stays_due(job: Job, run: Run) -> bool:
+    return run in job.postponed_hooks or run in job.failed_hooks
 
 
 def _is_database_outage(error: BaseException | None, app: App, since: float, until: float) -> bool:

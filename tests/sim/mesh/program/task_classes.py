@@ -17,7 +17,7 @@ from uuid import UUID
 
 from peercore.base import reused_threads
 from peercore.errors import DoNotRetry, NodeClosed, NotPermitted, RetryLater, TaskCancelled, TaskFailed
-from peercore.mesh.tasks import dispatcher, recovery, submitter, values, worker
+from peercore.mesh.tasks import dispatcher, hook_queue, recovery, submitter, values, worker
 from peercore.mesh.tasks.output import buffers
 from peercore.tasks import Task
 from tests.sim.mesh.judge.faults import KILL
@@ -35,7 +35,7 @@ from tests.sim.mesh.judge.jobs import (
     Jobs,
     Outcome,
 )
-from tests.sim.mesh.judge.records import Provoked, Run, Script, now
+from tests.sim.mesh.judge.records import Invalid, Provoked, Run, Script, now
 from tests.sim.mesh.program.app import App
 from tests.sim.mesh.world import running_loop
 
@@ -240,7 +240,13 @@ def _hooking(task: Errand, ending: Any) -> Iterator[Run]:
     with _running(task, "hook") as (app, job, run):
         see(app, job, ending)
         app.moment("hook begins")
-        yield run
+        try:
+            yield run
+        except Provoked as error:
+            if len(job.failed_hooks) >= job.hook_retries:
+                raise Invalid(job.id) from error
+            job.failed_hooks.append(run)
+            raise
         if job.hook_kills:
             app.host.end(KILL)
     if len(job.postponed_hooks) < job.hook_postponements:
@@ -289,3 +295,4 @@ def install() -> None:
     submitter.MAX_INPUTS_BYTES //= SCALE
     buffers.MAX_ATTEMPT_BYTES //= SCALE
     worker._MAX_KEPT_BYTES //= SCALE
+    hook_queue.MAX_BYTES = 5000  # two small jobs

@@ -186,6 +186,7 @@ class Tasks(Subject):
                 job.mishaps.insert(dice.randint(0, len(job.mishaps)), POSTPONES)
         if dice.random() < 0.2:
             job.hook_postponements = dice.choice((1, 2))
+        job.hook_retries = dice.choice((0, 1, 2, 3))
 
     def _draw_output(self, job: Job) -> None:
         """A few jobs emit more than a worker keeps, and than it sends to a reader at once."""

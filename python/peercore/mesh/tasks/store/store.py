@@ -287,6 +287,11 @@ class JobStore:
         """Hand the stored requests to the owner now, and not in the next round."""
         self._ensure_running(self._serve_requests)
 
+    def adopt_again(self, job_id: str) -> None:
+        """Hand a job that the owner has forgotten to it in the next round, if it is this member's and unsettled."""
+        self._drop([job_id])
+        self._needs_reload = True
+
     # -- unowned jobs
 
     async def give_up(self, ids: Sequence[str]) -> bool:
@@ -367,7 +372,7 @@ class JobStore:
                 # In memory, only `forget` deletes a job.
                 restored = await self._restore(absent) if absent and not self.is_in_memory else ()
             except OSError as error:
-                self._log_failure(error)
+                self.log_failure(error)
                 if batch_size == 1 and not self._is_open:
                     return
                 if batch_size == 1:
@@ -443,7 +448,7 @@ class JobStore:
             await step
         except OSError as error:
             self._plan_reloads()
-            self._log_failure(error)
+            self.log_failure(error)
 
     def _plan_reloads(self) -> None:
         """Look for what a failed write has done, because it may have been committed all the same."""
@@ -582,7 +587,8 @@ class JobStore:
         if not self._is_open:
             raise NodeClosed("the mesh is not running: use `async with Mesh(…)`, or await mesh.start()")
 
-    def _log_failure(self, error: OSError) -> None:
+    def log_failure(self, error: OSError) -> None:
+        """Log an error after which the operation is retried, at most once a minute."""
         if self._log_throttle.admit() is not None:
             logger.warning("The job store failed; retrying: %s", error)
 
