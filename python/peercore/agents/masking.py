@@ -23,6 +23,13 @@ _MIN_CHARS = 6  # masking every "1" and "true" would make messages unreadable
 _MIN_NAMED_CHARS = 3  # applies instead if the value's name suggests a secret
 _MIN_SEGMENT_CHARS = 10  # a segment of a URL's path of this length may be a key
 _PREFIX_CHARS = 24  # a truncated secret is recognized by this many leading characters
+_MIN_RANDOM_CHARS = 10  # how much of a token must be unlike any name
+# Matches what could be a key in hex, base64 or a vendor's format, also within a shell command or after "=".
+_TOKEN = re.compile(r"[\w+/.~-]{16,}", re.ASCII)
+_PASSWORD = re.compile(r"\A[^\s:=]{16,}\Z")  # a whole argument, with punctuation that would end a token
+# Matches what stands between the punctuation of a name: "2025", "pdf2text", "sqlite3", "70b", "HTTP" or "serverEvents".
+_WORD = re.compile(r"\d{1,8}|[a-z]{3,8}2[a-z]{2,8}|\d{0,4}(?:[a-z]++|[A-Z]+)?(?:[A-Z][a-z]{2,}+)*+(?:\d{1,4}[a-z]?)?")
+_UNPRONOUNCEABLE = re.compile(r"[b-df-hj-np-tv-xz]{6}", re.IGNORECASE)
 # Matches `name=value` or `Name: value` in a command's argument.
 _ASSIGNMENT = re.compile(r"""(?<![\w-])([\w-]+)(?:=|: *(?!//))(?:"([^"]*)"|'([^']*)'|((?:Bearer |Basic )?\S+))""")
 # Matches `name=value` in a connection string, where ";" or "&" ends the value.
@@ -84,7 +91,9 @@ def secrets_in_url(text: str) -> Iterator[str]:
 
 
 def secrets_in_command(command: Sequence[str]) -> Iterator[str]:
-    """Yield the secrets in a command: in URLs, in ``NAME=value`` arguments, and in options such as ``--token``."""
+    """Yield the secrets in URLs, ``NAME=value`` arguments and options such as ``--token``, and what looks random."""
+    for argument in command[1:]:
+        yield from filter(_looks_random, _TOKEN.findall(argument) + _PASSWORD.findall(argument))
     for before, word in zip(["", *command], command, strict=False):
         named = [(name, "".join(value)) for name, *value in _ASSIGNMENT.findall(word)]
         named += re.findall(r"^([\w-]+)=(.*)", word, re.DOTALL)
@@ -98,6 +107,19 @@ def secrets_in_command(command: Sequence[str]) -> Iterator[str]:
         yield from _secrets_within(word)
         for url in re.findall(r"\b\w+://\S+", word):
             yield from secrets_in_url(url)
+
+
+def _looks_random(token: str) -> bool:
+    """Return whether a token resembles a key, and not a path or the name of a package."""
+    parts = re.findall(r"[A-Za-z0-9]+", token)
+    # A path may have a random part, and an error is of little use without it. A key in base64 may begin with "/" too.
+    if token.startswith(("/", "./", "../", "~/")) and parts and _is_word(parts[0]):
+        return False
+    return sum(len(part) for part in parts if not _is_word(part)) >= _MIN_RANDOM_CHARS
+
+
+def _is_word(text: str) -> bool:
+    return bool(_WORD.fullmatch(text)) and not _UNPRONOUNCEABLE.search(text)
 
 
 def without_usual_secrets(text: str) -> str:

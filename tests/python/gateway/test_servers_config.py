@@ -191,6 +191,45 @@ def test_the_secrets_of_a_command(words):
     assert mask("/srv/notes /usr/bin") == "/srv/notes /usr/bin"
 
 
+@pytest.mark.parametrize("place", ["{}", "--project={}", "server start '{}' --stdio", "me:{}"])
+@pytest.mark.parametrize(
+    "key",
+    [
+        "demo_8f3k2m9x7q1w5e6r4t0y8u2i3o7p1a5s",
+        "sk-example-project-key-Tq3VbLx9KmZr",
+        "9f86d081884c7d65",
+        "3f2b8c1e-7d4a-4e9b-a6c5-0b1d2e3f4a5b",
+        "/k7Qx+MvB2nR/tYw4ZcLp9HsDf3Gj8UaEo5i",
+        "-Xq7_mB2vNc9RtLk4ZpW1s",
+        "QhTbWzKdLmPxVnRcYjGs",
+        "48105739264810573926",
+    ],
+)
+def test_an_argument_that_looks_random_is_masked(place, key):
+    mask = Mask(secrets_in_command(["server", "start", place.format(key)]))
+    assert mask(f"unrecognized argument: {key}") == "unrecognized argument: ***"
+
+
+def test_a_random_password_is_masked_with_its_punctuation():
+    assert Mask(secrets_in_command(["server", "k9Lp2x#7Qm4z!B8vR3"]))("bad k9Lp2x#7Qm4z!B8vR3") == "bad ***"
+
+
+def test_names_and_paths_stay_readable():
+    arguments = [
+        "@modelcontextprotocol/server-filesystem@2025.11.25",
+        "awslabs.s3-tables-mcp-server@latest",
+        "excel2json-mcp-server==0.10.2",
+        "ghcr.io/github/github-mcp-server:v1.2.3",
+        "meta-llama/Llama-3.1-70B-Instruct",
+        "com.example.WeatherForecastServer",
+        "build/x86_64-linux-gnu/index.js",
+        "/var/folders/zz/8f3k2m9x7q1w5e6r4t0y/T/notes.sqlite3",
+        "--experimental-strip-types",
+        "https://docs.example.com/mcp",
+    ]
+    assert not list(secrets_in_command(["server-8f3k2m9x7q1w5e6r", *arguments]))
+
+
 def test_a_password_may_have_any_punctuation():
     mask = Mask(secrets_in_command(["x", "--no-auth", "--verbose", "--password", "-ab1", "db://me:a/b#c@d@db/x"]))
     assert mask("--verbose -ab1 a/b#c@d") == "--verbose *** ***"

@@ -122,6 +122,20 @@ async def test_only_those_who_may_call_learn_why_a_command_has_failed(meshes, me
     assert "hunter2" not in caplog.text + capfd.readouterr().err
 
 
+async def test_a_positional_key_reaches_no_member_and_no_log(meshes, mesh, write, caplog, capfd):
+    key = "demo_8f3k2m9x7q1w5e6r4t0y8u2i3o7p1a5s"
+    arguments = ["-c", 'echo "unknown argument $1" >&2; exit 2', "server", key]
+    other = await meshes.join(mesh, "other")
+    await mesh.load_config(write(configured={"command": "sh", "args": arguments}))
+    mesh.register_agent("registered", ["sh", *arguments])
+    await until(lambda: sum(bool(each.failure) for each in other.agents.details().get("server", {}).values()) == 2)
+    for name, details in other.agents.details()["server"].items():
+        assert details.failure.endswith("unknown argument ***")
+        with pytest.raises(RpcError, match=r"unknown argument \*\*\*"):
+            await tool(other, name)
+    assert key not in caplog.text + capfd.readouterr().err
+
+
 async def test_an_unknown_key_is_logged_once_and_restarts_nothing(mesh, write, caplog):
     await mesh.load_config(write(a=PLAIN))
     pid = (await tool(mesh, "a"))["pid"]
