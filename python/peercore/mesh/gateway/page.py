@@ -24,7 +24,6 @@ from peercore.mesh.gateway.responses import error_json, read_body
 from peercore.mesh.gateway.stuck_work import dead_letters_of, stuck_work_of
 
 _CALL_TIMEOUT_S = 60.0
-_MAX_ADDRESSES = 8
 _MEMBER_FIELDS = ("name", "peer_id", "status", "region", "is_admin", "is_hub", "version")
 _MEDIA_TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 _FILE_HEADERS = {
@@ -71,7 +70,7 @@ class Page:
         round_trips = self._backend.node.links
         membership = Members.of(self._backend.node)
         records = (*membership.all(), membership.own)
-        addresses = {each.peer_id: each.addresses[:_MAX_ADDRESSES] for each in records}
+        addresses = {each.peer_id: each.addresses for each in records}
         dead_letters = {each.peer_id: dead_letters_of(each) for each in records}
         stuck = {each.peer_id: stuck_work_of(each) for each in records}
         return [

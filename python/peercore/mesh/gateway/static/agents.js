@@ -2,16 +2,22 @@
 
 import { call } from "./api.js";
 import { showCard } from "./cards.js";
-import { byId, duration, html, show } from "./dom.js";
+import { byId, duration, html, show, spaced, tags } from "./dom.js";
+import { matches } from "./filter.js";
 
 const MAX_CHIPS = 12, MAX_PAGES = 100, MAX_RESULT_CHARS = 200_000;
 const EXAMPLES = { string: "", integer: 0, number: 0, boolean: false, array: [], object: {} };
 let chosen = { target: "", tools: [], requests: new AbortController() };
 let pending = null; // aborts the call whose result is awaited
 
-/** `coverage` is passed to `showCard`. */
-export function showAgents(agents, coverage) {
-  showCard("agents", agents.map(row), coverage);
+/** Shows the agents that pass the filter, and returns the names of their members. */
+export function showAgents({ agents, members }, hasOffline) {
+  const foundMembers = members.filter((each) => matches(each.status, each.region, each.transport));
+  const foundNames = new Set(foundMembers.map((member) => member.name));
+  const rows = new Map(agents.map((agent) => [agent, row(agent)]));
+  const found = agents.filter((each) => foundNames.has(each.member) || matches(rows.get(each), ...each.capabilities));
+  showCard("agents", found.map((agent) => rows.get(agent)), { known: agents.length, hasOffline });
+  return new Set(found.map((agent) => agent.member));
 }
 
 function row({ member, name, kind, capabilities, failure }) {
@@ -23,8 +29,8 @@ function row({ member, name, kind, capabilities, failure }) {
     "article",
     { "data-key": `${member}:${name}`, "data-kind": kind ?? "" },
     html("button", { class: "plain" }, html("small", {}, `${member}:`), html("b", {}, name)),
-    kind ? html("span", { class: "tag" }, kind) : "",
-    html("div", {}, ...chips),
+    ...tags(kind),
+    html("div", {}, ...spaced(chips)),
     failure ? html("pre", { class: "failed" }, failure) : "",
   );
 }

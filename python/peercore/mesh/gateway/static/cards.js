@@ -1,6 +1,7 @@
 // Fills a card that has a list, and says what the list leaves out. A card says "none" only if that is certain.
 
 import { byId, html, show } from "./dom.js";
+import { isFiltering } from "./filter.js";
 
 const MAX_NAMES = 3;
 // By the reasons of overview.py.
@@ -17,14 +18,17 @@ const GAP_TEXTS = {
  * Shows `rows`, which are those of `known` rows that match the filter.
  *
  * `gaps` has the names of the live members whose rows may be missing, by reason. `hasOffline` says whether some member
- * is offline, and may have rows too. `count` replaces the number of rows in the heading.
+ * is offline, and may have rows too. `count` replaces the number of rows in the heading. `unsearched` describes the rows
+ * that exist beyond the known ones.
  */
-export function showCard(id, rows, { known, gaps = {}, hasOffline = false, count }) {
+export function showCard(id, rows, { known, gaps = {}, hasOffline = false, count, unsearched }) {
   const hidden = known - rows.length;
   const notes = Object.keys(GAP_TEXTS).filter((each) => gaps[each]).map((each) => GAP_TEXTS[each](listOf(gaps[each])));
-  const empty = notes.length ? "unknown" : hasOffline ? "0 on live members" : "none";
+  const hasGaps = notes.length > 0;
+  const empty = hasGaps ? "unknown" : hasOffline ? "0 on live members" : "none";
   count ??= !known ? empty : hidden ? `${rows.length} of ${known}` : `${known} listed`;
   if (hidden) notes.push(`The filter hides ${hidden} of ${known}.`);
+  if (isFiltering() && (unsearched || hasGaps)) notes.push(`Not searched: ${unsearched ?? "the missing rows"}.`);
   show(byId(`${id}-notes`), notes.map((text) => html("p", { class: "note status degraded" }, text)));
   show(byId(id), rows);
   // Many browsers hide the scroll bar.

@@ -10,6 +10,10 @@ function fill(element, attributes = {}, ...children) {
   return element;
 }
 
+/** Puts a space before each node. A margin alone would join their words in text that is copied into the filter. */
+export const spaced = (nodes) => nodes.flatMap((node) => [" ", node]);
+export const tags = (...labels) => spaced(labels.filter(Boolean).map((each) => html("span", { class: "tag" }, each)));
+
 /** Returns an item of a list: a heading, and lines of facts. Unlike a table's row, it wraps on a narrow screen. */
 export function item(key, heading, ...lines) {
   const line = (facts) => html("p", { class: "facts" }, ...facts.filter(Boolean).map((each) => html("span", {}, each)));

@@ -15,20 +15,14 @@ let failingSince = null; // in Unix time
 
 function render() {
   if (!state) return;
-  const wanted = byId("filter").value.trim().toLowerCase();
-  const matches = (...texts) => texts.some((text) => text?.toLowerCase().includes(wanted));
-  const found = state.members.filter((each) => matches(each.name, each.status, each.region, each.transport));
-  const names = new Set(found.map((member) => member.name));
-  const agents = state.agents.filter((each) => names.has(each.member) || matches(each.name, ...each.capabilities));
-  for (const agent of agents) names.add(agent.member);
   document.title = `${state.name} · peercore`;
   byId("own").textContent = state.name;
-  showMembers(state, names);
   const hasOffline = state.members.some((each) => each.status === "dead" || each.status === "left");
-  showAgents(agents, { known: state.agents.length, hasOffline });
-  showJobs(state, matches, hasOffline);
-  showSchedules(state, matches, hasOffline);
-  showSpaces(state, matches, hasOffline);
+  const hosts = showAgents(state, hasOffline);
+  showMembers(state, hosts);
+  showJobs(state, hasOffline);
+  showSchedules(state, hasOffline);
+  showSpaces(state, hasOffline);
 }
 
 /** Leaves an equal text alone, because a screen reader would announce it again. */

@@ -1,12 +1,13 @@
 // The members as a list, and as a picture: this one in the middle, and the others around it by region.
 
 import { showCard } from "./cards.js";
-import { byId, duration, html, item, moment, show, svg } from "./dom.js";
+import { byId, duration, html, item, moment, show, svg, tags } from "./dom.js";
+import { matches } from "./filter.js";
 
 const STATUSES = ["alive", "suspect", "dead", "left"];
 const LIST_ORDER = ["degraded", "dead", "suspect", "alive", "left"]; // the end of a long list is out of view
 const RADIUS_X = 235, RADIUS_Y = 140, EDGE_X = 300, HALF_LETTER = 6.5;
-const MAX_LABELS = 14, MEMBERS_PER_RING = 50, MAX_RINGS = 6;
+const MAX_ADDRESSES = 8, MAX_LABELS = 14, MEMBERS_PER_RING = 50, MAX_RINGS = 6;
 const STUCK_LABELS = {
   mail_stuck: (count) => `messages retrying for over a minute: ${count}`,
   mail_dead_letters_full: () => "dead letter store is full",
@@ -19,15 +20,17 @@ const STUCK_LABELS = {
 const isDegraded = (member) => Object.keys(member.stuck).length > 0;
 const rank = (member) => LIST_ORDER.indexOf(isDegraded(member) ? "degraded" : member.status);
 
-/** Shows the members. Those that are not in `names` are left out of the list, and faded in the picture. */
-export function showMembers({ name, members }, names) {
+/** Lists the members that pass the filter or are named in `hosts`. The others are faded in the picture. */
+export function showMembers({ name, members }, hosts) {
   const counts = STATUSES.map((status) => [status, members.filter((each) => each.status === status).length]);
   counts.push(["degraded", members.filter(isDegraded).length]);
   show(byId("statuses"), counts.filter(([, n]) => n).map(([status, n]) => statusOf(status, `${n} ${status}`)));
-  const listed = members.filter((each) => names.has(each.name)).sort((a, b) => rank(a) - rank(b));
-  showCard("members", listed.map((each) => row(each, name)), { known: members.length });
+  const rows = new Map(members.map((each) => [each, row(each, name)]));
+  const listed = members.filter((each) => hosts.has(each.name) || matches(rows.get(each), ...each.addresses));
+  listed.sort((a, b) => rank(a) - rank(b));
+  showCard("members", listed.map((each) => rows.get(each)), { known: members.length });
   byId("link-count").textContent = `Connected peers: ${members.filter((each) => each.transport).length}`;
-  show(byId("picture"), picture(members, name, names));
+  show(byId("picture"), picture(members, name, new Set(listed.map((each) => each.name))));
 }
 
 const statusOf = (status, text) => html("span", { class: `status ${status}` }, text);
@@ -38,7 +41,6 @@ const linkText = (member) => `${member.transport} · ${duration(member.rtt)}`;
 
 function row(member, ownName) {
   const roles = [member.name === ownName && "local", member.is_admin && "admin", member.is_hub && "hub"];
-  const tags = roles.filter(Boolean).map((role) => html("span", { class: "tag" }, role));
   const seen = member.last_seen ? `last seen ${moment(member.last_seen)}` : "not seen since this member started";
   const facts = [
     member.region,
@@ -47,8 +49,9 @@ function row(member, ownName) {
     member.status === "alive" ? "seen just now" : seen,
     member.dead_letters > 0 && statusOf("failed", `dead letters: ${member.dead_letters}`),
   ];
-  const name = html("span", { title: member.peer_id }, html("b", {}, member.name), ...tags);
-  const addresses = member.addresses.map((each) => html("code", {}, each));
+  const name = html("span", { title: member.peer_id }, html("b", {}, member.name), ...tags(...roles));
+  const addresses = member.addresses.slice(0, MAX_ADDRESSES).map((each) => html("code", {}, each));
+  if (member.addresses.length > MAX_ADDRESSES) addresses.push(`${member.addresses.length - MAX_ADDRESSES} more`);
   const statuses = [...(isDegraded(member) ? ["degraded"] : []), member.status].map((each) => statusOf(each, each));
   const stuck = Object.entries(member.stuck).map(([kind, count]) => statusOf("degraded", STUCK_LABELS[kind](count)));
   return item(member.peer_id, [name, ...statuses], stuck, facts, addresses);

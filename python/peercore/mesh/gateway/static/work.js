@@ -1,15 +1,17 @@
-// The lists of jobs and schedules, and the table of spaces. `matches` says whether one of some texts passes the filter.
+// The lists of jobs and schedules, and the table of spaces.
 
 import { showCard } from "./cards.js";
-import { html, item, moment } from "./dom.js";
+import { html, item, moment, tags } from "./dom.js";
+import { isFiltering, matches } from "./filter.js";
 
 const STATUSES = ["failed", "running", "waiting", "cancelled", "done"];
 
-export function showJobs({ jobs, job_totals: totals, gaps }, matches, hasOffline) {
-  const found = jobs.filter((job) => matches(job.id, job.task, job.status, job.member, job.worker, job.cause));
-  const rows = STATUSES.flatMap((status) => found.filter((job) => job.status === status)).map(jobItem);
-  const count = totals.total ? jobCount(rows.length, totals) : undefined;
-  showCard("jobs", rows, { known: jobs.length, gaps: gaps.jobs, hasOffline, count });
+export function showJobs({ jobs, job_totals: totals, gaps }, hasOffline) {
+  const sorted = STATUSES.flatMap((status) => jobs.filter((job) => job.status === status));
+  const rows = sorted.map(jobItem).filter((row) => matches(row));
+  const count = totals.total ? jobCount(rows.length, jobs.length, totals) : undefined;
+  const unsearched = unlistedJobs(jobs.length, totals);
+  showCard("jobs", rows, { known: jobs.length, gaps: gaps.jobs, hasOffline, count, unsearched });
 }
 
 function jobItem(job) {
@@ -27,16 +29,26 @@ function jobItem(job) {
 }
 
 /** The totals are lower bounds while a member that has jobs has not reported its own. */
-function jobCount(listed, { total, failed, is_complete }) {
-  const bound = is_complete ? "" : "at least ";
-  return `${listed} of ${bound}${total}` + (failed ? `, ${bound}${failed} failed` : "");
+const atLeast = (number, totals) => (totals.is_complete ? `${number}` : `at least ${number}`);
+
+/** Matches are counted against the jobs that were searched. "0 of" the total would deny that a stored job exists. */
+function jobCount(shown, known, totals) {
+  if (isFiltering()) return `${shown} of ${known} searched`;
+  const failed = totals.failed ? `, ${atLeast(totals.failed, totals)} failed` : "";
+  return `${shown} of ${atLeast(totals.total, totals)}${failed}`;
+}
+
+function unlistedJobs(known, totals) {
+  const unlisted = totals.total - known;
+  if (!unlisted) return undefined;
+  const jobs = `${atLeast(unlisted, totals)} more stored ${unlisted === 1 ? "job" : "jobs"}`;
+  return `${jobs}. Look up an id with “peercore mesh jobs show” on its submitter`;
 }
 
 /** Members that declare the same schedule share one item. */
-export function showSchedules({ schedules, gaps }, matches, hasOffline) {
+export function showSchedules({ schedules, gaps }, hasOffline) {
   const groups = Map.groupBy(schedules, (each) => JSON.stringify([each.id, each.task, each.timing]));
-  const isFound = (key) => groups.get(key).some((each) => matches(each.id, each.task, each.member));
-  const rows = [...groups.keys()].filter(isFound).sort().map((key) => scheduleItem(key, groups.get(key)));
+  const rows = [...groups.keys()].sort().map((key) => scheduleItem(key, groups.get(key))).filter((row) => matches(row));
   showCard("schedules", rows, { known: groups.size, gaps: gaps.schedules, hasOffline });
 }
 
@@ -59,17 +71,20 @@ function scheduleItem(key, reports) {
 }
 
 /** Several members report one space, and the first report counts. */
-export function showSpaces({ spaces, gaps }, matches, hasOffline) {
+export function showSpaces({ spaces, gaps }, hasOffline) {
   const groups = [...Map.groupBy(spaces, (each) => JSON.stringify([each.name, each.is_private])).values()];
   // One member can hold several private spaces of the same name.
   const ofFirstMember = (reports) => reports.filter((each) => each.member === reports[0].member);
-  const found = groups.filter((reports) => reports.some((each) => matches(each.name, each.member)));
+  const rows = groups.flatMap((reports) => {
+    const holders = reports.map((each) => each.member);
+    return ofFirstMember(reports).map(spaceRow).filter((row) => matches(row, ...holders));
+  });
   const known = groups.flatMap(ofFirstMember).length;
-  showCard("spaces", found.flatMap(ofFirstMember).map(spaceRow), { known, gaps: gaps.spaces, hasOffline });
+  showCard("spaces", rows, { known, gaps: gaps.spaces, hasOffline });
 }
 
 function spaceRow(space) {
-  const name = html("b", {}, space.name, space.is_private ? html("span", { class: "tag" }, "private") : "");
+  const name = html("b", {}, space.name, ...tags(space.is_private && "private"));
   const cells = [name, space.copies, size(space.state_bytes), size(space.event_bytes)];
   return html("tr", { "data-key": space.name }, ...cells.map((cell) => html("td", {}, cell)));
 }
