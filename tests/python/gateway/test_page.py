@@ -252,7 +252,7 @@ async def test_a_browser_signs_in_follows_the_mesh_and_calls_a_tool(meshes, tmp_
             assert not await tab.run("$$('html, .scroll').some((each) => each.scrollWidth > each.clientWidth)")
 
             await meshes.join(server, "a-member-with-a-long-name")
-            await tab.shows("#picture", "a-member-with-a")
+            await tab.shows("#picture", "a-membe…ong-name")
             assert await tab.run(
                 "$$('text.name').every((each) => "
                 "each.getBoundingClientRect().x >= $('#picture').getBoundingClientRect().x)"

@@ -3,6 +3,7 @@
 import { showCard } from "./cards.js";
 import { byId, duration, html, item, moment, show, svg, tags } from "./dom.js";
 import { matches } from "./filter.js";
+import { shorten } from "./labels.js";
 
 const STATUSES = ["alive", "suspect", "dead", "left"];
 const LIST_ORDER = ["degraded", "dead", "suspect", "alive", "left"]; // the end of a long list is out of view
@@ -34,9 +35,8 @@ export function showMembers({ name, members }, hosts) {
 }
 
 const statusOf = (status, text) => html("span", { class: `status ${status}` }, text);
-const shorten = (text) => (text.length > 16 ? `${text.slice(0, 15)}…` : text);
 /** Returns how far to move a name at `x`, so that it stays in the picture also in the large type of a phone. */
-const inward = (x, text) => -Math.sign(x) * Math.max(0, Math.abs(x) + shorten(text).length * HALF_LETTER - EDGE_X);
+const inward = (x, text) => -Math.sign(x) * Math.max(0, Math.abs(x) + text.length * HALF_LETTER - EDGE_X);
 const linkText = (member) => `${member.transport} · ${duration(member.rtt)}`;
 
 function row(member, ownName) {
@@ -61,16 +61,22 @@ function picture(members, ownName, names) {
   const isCrowded = members.length > MAX_LABELS;
   const { places, regions } = layOut(members.filter((each) => each.name !== ownName), isCrowded);
   const own = members.filter((each) => each.name === ownName).map((member) => ({ member, x: 0, y: 0 }));
+  const labelled = names.size <= MAX_LABELS ? [...names] : [];
+  const regionNames = [...new Set(members.map((each) => each.region ?? ""))];
+  const labelOf = ({ name, region }) => ({
+    name: shorten(name, [ownName, ...labelled]),
+    region: shorten(region ?? "", regionNames),
+  });
   const looks = ({ member }) => ({
     fade: names.has(member.name) ? "" : "faded",
-    hasLabel: names.size <= MAX_LABELS && names.has(member.name),
+    label: labelled.includes(member.name) ? labelOf(member) : null,
     radius: isCrowded ? 5 : 10,
   });
   return [
-    ...(isCrowded && regions.length <= MAX_LABELS ? regions.map(regionLabel) : []),
+    ...(isCrowded && regions.length <= MAX_LABELS ? regions.map((each) => regionLabel(each, regionNames)) : []),
     ...places.filter((place) => place.member.transport).map((place) => link(place, looks(place))),
     ...places.map((place) => dot(place, looks(place))),
-    ...own.map((place) => dot(place, { fade: "own", hasLabel: true, radius: 14 })),
+    ...own.map((place) => dot(place, { fade: "own", label: labelOf(place.member), radius: 14 })),
   ];
 }
 
@@ -96,25 +102,28 @@ function layOut(members, hasGaps) {
   return { places, regions };
 }
 
-const regionLabel = ({ name, x, y }) => svg("text", { x: x + inward(x, name), y, class: "name" }, shorten(name));
-
-function link({ member, x, y }, { fade, hasLabel }) {
-  const label = hasLabel ? svg("text", { x: x * 0.6, y: y * 0.6 }, linkText(member)) : "";
-  return svg("g", { class: fade }, svg("line", { x2: x, y2: y }), label);
+function regionLabel({ name, x, y }, regionNames) {
+  const text = shorten(name, regionNames);
+  return svg("text", { x: x + inward(x, text), y, class: "name" }, text);
 }
 
-function dot({ member, x, y }, { fade, hasLabel, radius }) {
+function link({ member, x, y }, { fade, label }) {
+  const text = label ? svg("text", { x: x * 0.6, y: y * 0.6 }, linkText(member)) : "";
+  return svg("g", { class: fade }, svg("line", { x2: x, y2: y }), text);
+}
+
+function dot({ member, x, y }, { fade, label, radius }) {
   const facts = [member.name, member.status, member.region, member.transport && linkText(member)];
   const top = y < -1 ? -radius - 26 : radius + 14;
-  const labels = [
-    svg("text", { x: inward(x, member.name), y: top, class: "name" }, shorten(member.name)),
-    svg("text", { y: top + 13 }, shorten(member.region ?? "")),
+  const texts = label && [
+    svg("text", { x: inward(x, label.name), y: top, class: "name" }, label.name),
+    svg("text", { y: top + 13 }, label.region),
   ];
   return svg(
     "g",
     { class: `${member.status} ${fade}`, transform: `translate(${x} ${y})`, "data-name": member.name },
     svg("title", {}, facts.filter(Boolean).join("\n")),
     svg("circle", { r: radius, "stroke-width": radius * 0.8 }),
-    ...(hasLabel ? labels : []),
+    ...(texts ?? []),
   );
 }
