@@ -7,8 +7,9 @@ import { matches } from "./filter.js";
 
 const MAX_CHIPS = 12, MAX_PAGES = 100, MAX_RESULT_CHARS = 200_000;
 const EXAMPLES = { string: "", integer: 0, number: 0, boolean: false, array: [], object: {} };
-let chosen = { target: "", tools: [], requests: new AbortController() };
+let chosen = { target: "", toolName: "", tools: [], requests: new AbortController() };
 let pending = null; // aborts the call whose result is awaited
+const drafts = new Map(); // the arguments that the user has typed, by `draftKey`
 
 /** Shows the agents that pass the filter, and returns the names of their members. */
 export function showAgents({ agents, members }, hasOffline) {
@@ -35,9 +36,14 @@ function row({ member, name, kind, capabilities, failure }) {
   );
 }
 
+const selectedTool = () => chosen.tools[byId("tool").selectedIndex];
+const draftKey = () => JSON.stringify([chosen.target, selectedTool()?.name]);
+
 async function choose({ key: target, kind }, toolName) {
+  // Another click on the agent itself stays with its tool, also while the first click is still loading.
+  const wanted = toolName || (target === chosen.target ? chosen.toolName : "");
   chosen.requests.abort();
-  const choice = (chosen = { target, tools: [], requests: new AbortController() });
+  const choice = (chosen = { target, toolName: wanted, tools: [], requests: new AbortController() });
   byId("target").textContent = target;
   byId("description").textContent = "Loading tools…";
   byId("call").hidden = true;
@@ -49,7 +55,7 @@ async function choose({ key: target, kind }, toolName) {
     if (choice === chosen) showResult(error.message, true);
   }
   if (choice !== chosen) return;
-  byId("tool").replaceChildren(...choice.tools.map(({ name }) => new Option(name, name, false, name === toolName)));
+  byId("tool").replaceChildren(...choice.tools.map(({ name }) => new Option(name, name, false, name === wanted)));
   showForm();
   // The user may have gone on to something else while the tools were loading.
   if (document.activeElement !== focused) return;
@@ -68,12 +74,12 @@ async function readTools({ target, tools, requests }) {
 }
 
 function showForm() {
-  const tool = chosen.tools[byId("tool").selectedIndex];
+  const tool = selectedTool();
   const properties = Object.entries(tool?.inputSchema?.properties ?? {});
   const required = properties.filter(([name]) => [tool.inputSchema.required].flat().includes(name));
   const example = required.map(([name, schema]) => [name, schema?.enum?.[0] ?? EXAMPLES[schema?.type] ?? null]);
   byId("description").textContent = tool?.description ?? "";
-  byId("arguments").value = JSON.stringify(Object.fromEntries(example), null, 2);
+  byId("arguments").value = drafts.get(draftKey()) ?? JSON.stringify(Object.fromEntries(example), null, 2);
   show(byId("parameters"), properties.map(parameter));
   byId("tool-field").hidden = !tool;
   byId("method-field").hidden = Boolean(tool);
@@ -93,10 +99,16 @@ function send({ target, tools }, signal) {
   return call(target, "tools/call", params, signal);
 }
 
+/** Returns text content as it reads, followed by the result's other fields, such as `structuredContent`. */
 function textOf(result) {
   const blocks = Array.isArray(result?.content) ? result.content : [];
   const isText = blocks.length && blocks.every((block) => block?.type === "text");
-  return isText ? blocks.map((block) => block.text).join("\n") : JSON.stringify(result, null, 2);
+  if (!isText) return JSON.stringify(result, null, 2);
+  const text = blocks.map((block) => block.text).join("\n");
+  const others = Object.entries(result)
+    .filter(([name, value]) => name !== "content" && name !== "isError" && value !== null)
+    .map(([name, value]) => `${name}: ${JSON.stringify(value, null, 2)}`);
+  return [text, ...others].filter(Boolean).join("\n\n");
 }
 
 function showOutcome(text, hasFailed, began) {
@@ -129,7 +141,9 @@ byId("agents").addEventListener("click", (event) => {
   const button = event.target.closest("button");
   if (button) choose(button.closest("article").dataset, button.value);
 });
+byId("arguments").addEventListener("input", () => drafts.set(draftKey(), byId("arguments").value));
 byId("tool").addEventListener("change", () => {
+  chosen.toolName = byId("tool").value;
   clearResult();
   showForm();
 });

@@ -8,6 +8,8 @@ const PLOTS = {
   Errors: { outgoing: "made_failed", incoming: "served_failed" },
   Bytes: { sent: "sent", received: "received" },
 };
+// To the mesh, a tool's error is a result like any other.
+const NOTES = { Errors: "Excludes errors that tools return (isError)." };
 const number = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 }).format;
 let samples = [];
 
@@ -40,6 +42,7 @@ function plot(title, lines, now) {
     html("h2", {}, `${title} per second`, html("small", {}, ...legend)),
     svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true }, ...curves),
     html("small", {}, samples.length > 1 ? `Peak ${number(peak)} in the last ${Math.round(span)} s` : "Measuring…"),
+    html("p", { class: "note" }, NOTES[title] ?? ""),
   );
 }
 
