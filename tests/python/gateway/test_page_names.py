@@ -34,7 +34,7 @@ async def test_a_long_name_wraps(meshes, tmp_path, width):
         for selector in ("#spaces", "#jobs", "#schedules", ".chip"):
             await tab.shows(selector, LONG)
         await tab.run("$('.chip').click()")
-        await tab.shows("#tool", LONG)
+        await tab.shows("#target", f"{LONG}2026")
         assert await tab.run(FIND_CLIPPED) == []
 
 

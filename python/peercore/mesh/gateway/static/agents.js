@@ -78,6 +78,8 @@ function showForm() {
   const properties = Object.entries(tool?.inputSchema?.properties ?? {});
   const required = properties.filter(([name]) => [tool.inputSchema.required].flat().includes(name));
   const example = required.map(([name, schema]) => [name, schema?.enum?.[0] ?? EXAMPLES[schema?.type] ?? null]);
+  // The menu of tools cuts a long name off, and cannot wrap it.
+  byId("target").textContent = tool ? `${chosen.target} · ${tool.name}` : chosen.target;
   byId("description").textContent = tool?.description ?? "";
   byId("arguments").value = drafts.get(draftKey()) ?? JSON.stringify(Object.fromEntries(example), null, 2);
   show(byId("parameters"), properties.map(parameter));

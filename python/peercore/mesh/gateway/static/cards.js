@@ -18,8 +18,8 @@ const GAP_TEXTS = {
  * Shows `rows`, which are those of `known` rows that match the filter.
  *
  * `gaps` has the names of the live members whose rows may be missing, by reason. `hasOffline` says whether some member
- * is offline, and may have rows too. `count` replaces the number of rows in the heading. `unsearched` describes the rows
- * that exist beyond the known ones.
+ * is offline, and may have rows too. `count` replaces the number of rows in the heading. `unsearched` describes the
+ * rows that exist beyond the known ones.
  */
 export function showCard(id, rows, { known, gaps = {}, hasOffline = false, count, unsearched }) {
   const hidden = known - rows.length;
