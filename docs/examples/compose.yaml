@@ -20,7 +20,7 @@ services:
       - hub:/state
     ports:
       - "7400:7400"
-    stop_grace_period: 45s
+    stop_grace_period: 90s  # over twice --grace, which applies again to the handover of retained messages
     restart: unless-stopped
 
   worker:
@@ -32,7 +32,7 @@ services:
       - hub
     deploy:
       replicas: 2
-    stop_grace_period: 45s  # longer than --grace, which is 30 s
+    stop_grace_period: 90s  # over twice --grace, which is 30 s
     restart: unless-stopped
 
 volumes:

@@ -145,7 +145,7 @@ class Mesh(Participant):
         period, in which the member accepts only callbacks from other members' agents. By default each kind gets a few
         seconds in turn. Tasks have the ``grace`` of `Tasks.serve`. A hub also waits this long for ephemeral members
         that are shutting down, or 40 s by default, so that it can store their last writes to spaces. Afterwards, a
-        member waits up to this long, or 10 s by default, until a neighbour has the retained messages of topics.
+        member waits up to this long, or 25 s by default, until a neighbour has the retained messages of topics.
     max_calls
         How many calls, and separately how many streams, one caller may run at this member. Further ones wait. The calls
         that agents make are counted separately from the calls that they serve.

@@ -28,6 +28,7 @@ class MeshTopics(Topics):
         super().__init__(node)
         if grace is not None:
             self._handover_s = grace
+            self._handover_stall_s = grace
         self._mesh_members = members
         members.watch(self._on_mesh_member)
 

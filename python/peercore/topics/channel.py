@@ -7,6 +7,7 @@ entries when full. `Overlay.flush` sends from it while the window of unacknowled
 from __future__ import annotations
 
 import itertools
+import math
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -42,13 +43,18 @@ class Channel:
         self.has_compared = False  # its digest has come, so `topics` has listed all that it lacks
         self.gaps: dict[bytes, int] = {}  # gaps to report: stream -> the end of what this node cannot send
         self.to_acknowledge = 0  # the latest received frame number that is not yet acknowledged, or 0
-        self.is_established = False  # it has acknowledged something, so it has acted on our first frames
+        self.acknowledged_at = -math.inf  # when it last acknowledged a frame
 
         # Each item is a frame's number, its size, and for a batch its (stream, end).
         self._in_flight: deque[tuple[int, int, tuple[bytes, int] | None]] = deque()
         self._in_flight_bytes = 0
         self._waiting_since = 0.0
         self._last_retained = 0  # the number of the last frame with a retained message
+
+    @property
+    def is_established(self) -> bool:
+        """Whether the neighbour has acknowledged something, and so has acted on our first frames."""
+        return self.acknowledged_at > -math.inf
 
     @property
     def has_room(self) -> bool:
@@ -114,6 +120,6 @@ class Channel:
             _, size, position = self._in_flight.popleft()
             self._in_flight_bytes -= size
             self._waiting_since = now
-            self.is_established = True
+            self.acknowledged_at = now
             positions.append(position)
         return dict(filter(None, positions))

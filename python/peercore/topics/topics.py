@@ -41,7 +41,8 @@ if TYPE_CHECKING:
 
 
 _GRACE_S = 1.0  # how long a shutdown waits for handlers, and then for the neighbours' "bye"
-_HANDOVER_S = 10.0  # how long a shutdown waits until a neighbour has the retained messages
+_HANDOVER_S = 25.0  # how long a shutdown waits until a neighbour has the retained messages
+_HANDOVER_STALL_S = 10.0  # it gives up sooner if no neighbour acknowledges anything for this long
 _COUNTERS = "published dropped lost duplicates unconfirmed invalid retained_refused handlers_failed"
 
 
@@ -77,6 +78,7 @@ class Topics(Protocol):
         self._subscriptions = Subscriptions(self.spawn, self._counts, node._runtime.check_loop, node._gate)
         self._overlay: Overlay | None = None
         self._handover_s = _HANDOVER_S
+        self._handover_stall_s = _HANDOVER_STALL_S
         self._checked_topic = "checked"  # the last validated topic; any valid name serves as the initial value
         self._batch: list[bytes] = []
         self._room = -1  # free bytes in the batch; negative while publishers have to wait
@@ -252,15 +254,21 @@ class Topics(Protocol):
         def is_waiting() -> bool:
             return self._overlay is not None and self._overlay.is_handing_over(clock.uptime())
 
+        def is_stalled() -> bool:
+            latest = max([begun, *(channel.acknowledged_at for channel in channels.values())])
+            return clock.uptime() >= latest + self._handover_stall_s
+
         if self._overlay is None or not self._retained or self.has_outlived_its_loop:
             return
+        begun = clock.uptime()
+        channels = self._overlay.channels
         self._overlay.unpacker.probe_neighbours()
         self._step()
-        await poll_until(lambda: not is_waiting(), self._handover_s)
+        await poll_until(lambda: not is_waiting() or is_stalled(), self._handover_s)
         if is_waiting():
             logger.warning(
-                "No neighbour has acknowledged all retained messages within %g s of the shutdown. Some may be lost.",
-                self._handover_s,
+                "No neighbour has acknowledged all retained messages within %.0f s of the shutdown. Some may be lost.",
+                clock.uptime() - begun,
             )
 
     def _handlers(self) -> HandlerKind:

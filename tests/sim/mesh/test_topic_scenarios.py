@@ -3,11 +3,13 @@
 import asyncio
 import logging
 import random
+from unittest.mock import patch
 
 import pytest
 
 from peercore.base import clock
 from peercore.topics import backlog
+from peercore.topics.channel import Channel
 from tests.sim.mesh.removals import assert_refused, box_on_a_stale_ticket, make_void, tell_of_removal
 from tests.sim.mesh.scenario import Event, simulated, until
 
@@ -156,25 +158,37 @@ async def start_retaining(team, count, **options):
     return ann, ben
 
 
+@pytest.mark.parametrize("transfer_s", [3, 12])
 @simulated
-async def test_a_quick_rolling_restart_keeps_all_retained_messages(team):
+async def test_a_quick_rolling_restart_keeps_all_retained_messages(team, transfer_s):
     ann, ben = await start_retaining(team, 100)
-    with team.slow(ann, bytes_per_s=3e6):
+    with team.slow(ann, bytes_per_s=10e6 / transfer_s):
         ann, ben = await team.restart(ann), await team.restart(ben)
         await until(lambda: [each.topics.get_stats()["retained"] for each in (ann, ben)] == [100, 100])
     assert team.logged(level=logging.WARNING) == []
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize(("grace", "limit_s"), [(None, 10), (3, 3), (0, 0)])
+@pytest.mark.parametrize(("grace", "limit_s"), [(None, 25), (3, 3), (0, 0)])
 @simulated
 async def test_the_handover_of_retained_messages_ends_with_the_grace_period(team, grace, limit_s):
-    ann, ben = await start_retaining(team, 200, grace=grace)
+    ann, ben = await start_retaining(team, 300, grace=grace)
     with team.slow(ann, bytes_per_s=1e6):
         await team.restart(ann)
         begun = team.now
         await ben.stop()
         assert limit_s <= team.now - begun < limit_s + 6  # the other steps of a stop take a while on this line
+    assert any("Some may be lost" in line for line in team.logged(ben, logging.WARNING))
+
+
+@pytest.mark.parametrize(("grace", "limit_s"), [(None, 10), (20, 20)])
+@simulated
+async def test_only_an_explicit_grace_period_outlasts_a_stalled_handover(team, grace, limit_s):
+    _, ben = await start_retaining(team, 3, grace=grace)
+    with patch.object(Channel, "on_acknowledged", return_value={}):  # a frozen neighbour would be declared dead
+        begun = team.now
+        await ben.stop()
+    assert limit_s <= team.now - begun < limit_s + 2
     assert any("Some may be lost" in line for line in team.logged(ben, logging.WARNING))
 
 

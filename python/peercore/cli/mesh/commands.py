@@ -166,7 +166,8 @@ def up(
             "SECONDS",
             "The graceful shutdown timeout, in seconds. After Ctrl-C or SIGTERM, the member rejects new calls and "
             "waits this long for running ones. A hub also waits this long for workers that are shutting down, to "
-            "store their last writes. Default: 2 for calls, and 40 for workers.",
+            "store their last writes. Handing over retained messages can take as long again. Default: 2 for calls, "
+            "40 for workers, and 25 for retained messages.",
             not_negative,
         ),
     ] = None,
