@@ -9,6 +9,7 @@ with a higher stamp. The wall clock thus decides only between concurrent message
 
 from __future__ import annotations
 
+import hmac
 import math
 import zlib
 from collections import Counter, OrderedDict
@@ -63,9 +64,14 @@ class Record:
         """Whether both have the same publisher and payload."""
         return other is not None and (self.public_key, self.payload) == (other.public_key, other.payload)
 
-    def is_authentic(self) -> bool:
-        """Whether its publisher has signed it."""
-        return Identity.verify(self.public_key, _signed(self.topic, self.payload, self.stamp), self.signature)
+    def is_authentic(self, own: Identity) -> bool:
+        """Whether its publisher has signed it. `own` is this node's identity."""
+        signed = _signed(self.topic, self.payload, self.stamp)
+        if self.public_key == own.public_key:
+            # A restarted publisher fetches all its records. Ed25519 is deterministic, and signing takes a third of the
+            # time of verifying. The comparison must take constant time, or it would leak the valid signature.
+            return hmac.compare_digest(own.sign(signed), self.signature)
+        return Identity.verify(self.public_key, signed, self.signature)
 
 
 class Retained:

@@ -152,7 +152,7 @@ class Unpacker:
         record.is_late = age >= LOG_S
         if not self._retained.is_newer(record):
             return
-        if peer_id_of(public_key) != peer_id and not record.is_authentic():
+        if peer_id_of(public_key) != peer_id and not record.is_authentic(self._identity):
             raise InvalidFrame("a retained message is not signed by its publisher")
         if self._merge(record, now, pending_since):
             if (outdated := self._outdated.get(record.topic)) and record.repeats(outdated.last):

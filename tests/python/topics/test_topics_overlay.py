@@ -368,6 +368,17 @@ def test_a_forwarder_can_change_neither_a_batch_nor_a_retained_message():
     assert subscriber.counts["invalid"] >= 2
 
 
+def test_a_publisher_takes_back_only_the_retained_messages_that_it_has_signed():
+    network = Network(0)
+    publisher, holder = network.add(), network.add()
+    for topic in ("honest", "forged"):
+        holder.retained.create(publisher.identity, topic, cbor.encode(1), 0.0)
+    holder.retained.records["forged"].payload = cbor.encode(2)
+    network.run(5)
+    assert list(publisher.retained.records) == ["honest"]
+    assert publisher.counts["invalid"] >= 1
+
+
 def replay(frames):
     """Give a new member the frames of the sample's peer; return it, and how many were invalid."""
     network = Network(0)
