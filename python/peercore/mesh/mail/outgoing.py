@@ -12,6 +12,8 @@ import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum, auto
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from peercore.base import clock, randomness
@@ -54,6 +56,22 @@ class _Queued:
             self.outcome.set_result(outcome)
 
 
+@dataclass(slots=True)
+class _Offer:
+    """A batch that is offered directly."""
+
+    batch: list[_Queued]
+    waiting_since: float  # the start of the timeout: the time of the offer, or of its latest verdict
+    is_withdrawn: bool = False  # a verdict that is still to come must leave the queue alone
+
+
+class _Disk(Enum):
+    """Whether letters that prefer the disk go there."""
+
+    USABLE = auto()
+    FAILED = auto()  # from a failed write until the queue is empty, they are offered like any other
+
+
 class Outgoing[Stored]:
     """Queues letters until they are handled or stored. It is truthy while it has any.
 
@@ -93,12 +111,9 @@ class Outgoing[Stored]:
         self._queue: dict[int, _Queued] = {}  # by serial number, oldest first
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
-        self._store_through = -1  # up to this number, letters are stored without waiting for a first offer
-        # The same, but only as long as storing works. It is None from a failed write until the queue is empty.
-        self._prefer_disk_through: int | None = -1
-        # The start of the timeout: the time of the offer or of its latest verdict. None if no queued letter was
-        # offered.
-        self._waiting_since: float | None = None
+        self._store_below = 0  # letters with a lower number are stored without waiting for a first offer
+        self._prefer_disk_below = 0  # the same, but only while the disk is usable
+        self._disk = _Disk.USABLE
 
     def __bool__(self) -> bool:
         return bool(self._queue)
@@ -129,8 +144,8 @@ class Outgoing[Stored]:
         self._queue[number] = queued
         if store_at_once:
             self._stop_waiting(number)
-        elif prefers_disk and self._prefer_disk_through is not None:
-            self._prefer_disk_through = number
+        elif prefers_disk and self._disk is _Disk.USABLE:
+            self._prefer_disk_below = number + 1
             self._changed.set()
         if self._task is None or self._task.done():
             self._task = self._writes.spawn(self._run())
@@ -143,11 +158,15 @@ class Outgoing[Stored]:
 
     def _stop_waiting(self, number: int) -> None:
         """Stop waiting for verdicts on the letters up to this number, so that they are stored at once."""
-        self._store_through = max(self._store_through, number)
+        self._store_below = max(self._store_below, number + 1)
         self._changed.set()
 
     def _prefers_disk(self, number: int) -> bool:
-        return self._prefer_disk_through is not None and number <= self._prefer_disk_through
+        return self._disk is _Disk.USABLE and number < self._prefer_disk_below
+
+    def _may_wait_for(self, number: int) -> bool:
+        """Whether a letter may wait for the receiver's verdict instead of being stored."""
+        return number >= self._store_below and not self._prefers_disk(number) and self._may_offer()
 
     def _seal(self, queued: _Queued) -> bytes:
         queued.sealed = queued.sealed or seal_letter(self._protocol.node.identity, queued.key, queued.letter)
@@ -155,72 +174,70 @@ class Outgoing[Stored]:
 
     async def _run(self) -> None:
         while self._queue:
-            if not await self._offer_batch():
-                await self._store_batch()
-        self._prefer_disk_through = -1
+            number, first = next(iter(self._queue.items()))
+            # On a slow link, a large letter would travel twice.
+            if first.size > MAX_BATCH_BYTES or not self._may_wait_for(number):
+                await self._store_batch(clock.monotonic())
+                continue
+            offer = await self._offer_batch()
+            if any(each.letter.serial.number in self._queue for each in offer.batch):
+                await self._store_batch(offer.waiting_since)  # the time spent on the offer counts towards the timeout
+        self._disk = _Disk.USABLE
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
         """Fail the remaining calls if the task has ended before the queue was empty."""
         while task is self._task and self._queue:  # it was cancelled, as when the loop ends
             self._queue.popitem()[1].resolve(MailboxError("the message was not sent, because its task was ended"))
 
-    async def _offer_batch(self) -> bool:
-        """Offer the next batch directly, if that is allowed. Return whether all its letters were handled."""
-        number, first = next(iter(self._queue.items()))
-
-        def may_wait() -> bool:
-            return number > self._store_through and not self._prefers_disk(number) and self._may_offer()
-
-        def on_verdicts(start: int, verdicts: list[Any]) -> None:
-            if batch:
-                self._waiting_since = clock.monotonic()
-            for queued, verdict in zip(batch[start:], verdicts, strict=False):
-                if verdict is True:
-                    self._queue.pop(queued.letter.serial.number).resolve(None)
-                else:  # its call must not wait for the handlers of later letters
-                    queued.is_skipped = status_of(verdict) == "skip"
-                    self._stop_waiting(queued.letter.serial.number)
-
-        async def offer(items: list[list[Any]]) -> None:
-            with suppress(*FAILURES):
-                await self._channel.offer(self._receiver, None, self._protocol.node.peer_id, items, on_verdicts)
-            self._changed.set()
-
-        if first.size > MAX_BATCH_BYTES or not may_wait():  # on a slow link, a large letter would travel twice
-            return False
-        batch = self._channel.batch_for(self._receiver, self._queue.values())
-        items = [[bytes(each.letter.serial), each.letter.type, each.letter.payload] for each in batch]
-
-        task = self._protocol.spawn(offer(items))
-        last = batch[-1].letter.serial.number
-        self._waiting_since = clock.monotonic()
-        while not task.done() and may_wait() and (left := self._waiting_since + self._timeout - clock.monotonic()) > 0:
+    async def _offer_batch(self) -> _Offer:
+        """Offer the next batch directly, and wait for its verdicts. Letters that are handled leave the queue."""
+        first_number = next(iter(self._queue))
+        offer = _Offer(self._channel.batch_for(self._receiver, self._queue.values()), clock.monotonic())
+        task = self._protocol.spawn(self._send(offer))
+        while not task.done() and self._may_wait_for(first_number):
+            if (left := offer.waiting_since + self._timeout - clock.monotonic()) <= 0:
+                break
             self._changed.clear()
             timer = asyncio.get_running_loop().call_later(left, self._changed.set)
             await self._changed.wait()
             timer.cancel()
 
-        batch = []  # a verdict that is still to come must leave the queue alone
+        offer.is_withdrawn = True
         task.cancel()  # a running handler goes on, and the receiver will recognize the stored copy as a duplicate
-        has_unhandled = next(iter(self._queue), last + 1) <= last
-        if has_unhandled:
-            return False
-        self._waiting_since = None
-        return True
+        return offer
 
-    async def _store_batch(self) -> None:
-        """Seal and store the next batch. If nothing can be stored, only the first letter's call fails."""
+    async def _send(self, offer: _Offer) -> None:
+        items = [[bytes(each.letter.serial), each.letter.type, each.letter.payload] for each in offer.batch]
+        on_verdicts = partial(self._on_verdicts, offer)
+        with suppress(*FAILURES):
+            await self._channel.offer(self._receiver, None, self._protocol.node.peer_id, items, on_verdicts)
+        self._changed.set()
+
+    def _on_verdicts(self, offer: _Offer, start: int, verdicts: list[Any]) -> None:
+        if offer.is_withdrawn:
+            return
+        offer.waiting_since = clock.monotonic()
+        for queued, verdict in zip(offer.batch[start:], verdicts, strict=False):
+            if verdict is True:
+                self._queue.pop(queued.letter.serial.number).resolve(None)
+            else:  # its call must not wait for the handlers of later letters
+                queued.is_skipped = status_of(verdict) == "skip"
+                self._stop_waiting(queued.letter.serial.number)
+
+    async def _store_batch(self, since: float) -> None:
+        """Seal and store the next batch, whose timeout began at `since`.
+
+        If nothing can be stored, only the first letter's call fails.
+        """
         batch = first_batch(self._queue.values(), _MAX_SEALED_AT_ONCE, MAX_BATCH_BYTES)
-        # The time spent on the direct offer counts towards the timeout. Waiting for a skipped letter is pointless.
-        since = self._waiting_since or clock.monotonic()
-        self._waiting_since = None
+        # Waiting for a skipped letter is pointless.
         overdue_at = [since if each.is_skipped else since + self._timeout for each in batch]
         try:
             envelopes = [(queued.letter.serial, self._seal(queued)) for queued in batch]
             outcomes: Sequence[Any] = await self._store(envelopes, overdue_at)
         except MailboxError as error:
             if self._prefers_disk(batch[0].letter.serial.number) and self._may_offer():
-                self._prefer_disk_through = None
+                self._disk = _Disk.FAILED
                 return
             outcomes = [error]
         assert outcomes, "or the queue would never move"
