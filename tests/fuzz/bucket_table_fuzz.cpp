@@ -276,7 +276,7 @@ class Run {
     require(bucket.tokens >= -rules_.slack.count() * config_.refill_rate * (1 + 1e-9) - 1e-9 || known_in_debt(),
             "no more debt than the slack");
     require(bucket.full_at >= bucket.last_update, "full_at is not in the past of the bucket");
-    require(!admitted || !rules_.enforce_window || bucket.request_count <= config_.window_limit, "the window holds");
+    require(!admitted || !rules_.enforce_window || fits_window(bucket, config_, 0.0), "the window holds");
     if (!admitted) {
       check_wait(bucket);
     }

@@ -86,7 +86,7 @@ Decision decision_of(const RemoteDecision& remote) {
   const auto [admitted, tokens, last_update, window_start, count] = remote;
   Decision decision{admitted, ratelimit::Bucket(tokens, Seconds{last_update})};
   decision.bucket.window_start = Seconds{window_start};
-  decision.bucket.request_count = count >= 0.0 && count < 0x1p32 ? static_cast<std::uint32_t>(count) : 0;
+  decision.bucket.request_count = count >= 0.0 && count < 0x1p63 ? static_cast<std::int64_t>(count) : 0;
   return decision;
 }
 

@@ -91,7 +91,7 @@ void bucket_put(py::handle object, py::handle key, py::handle config, double tok
   };
   Bucket bucket(tokens, reading(last_update));
   bucket.window_start = reading(window_start);
-  bucket.request_count = static_cast<std::uint32_t>(count);
+  bucket.request_count = std::max<std::int64_t>(count, 0);
   if (SharedBuckets* shared = shared_of(object)) {
     const SharedTable::Digest digest = digest_of(*shared, key);
     throw_unless(shared->locked([&](SharedTable& table) { table.put(digest, bucket, resolved.native, now); }));

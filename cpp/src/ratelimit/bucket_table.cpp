@@ -56,8 +56,7 @@ std::optional<Decision> BucketTable::check_early(const KeyView& key, const Bucke
   const double tokens = tokens_at(bucket, config, now);
   const double tokens_later = tokens_at(bucket, config, now + lag);
   const bool same_window = now + lag - bucket.window_start <= config.window;
-  const bool window_decides =
-      rules_.enforce_window && (tokens < cost || bucket.request_count + cost > config.window_limit);
+  const bool window_decides = rules_.enforce_window && (tokens < cost || !fits_window(bucket, config, cost));
   const bool same_answer = tokens >= cost ? std::floor(tokens - cost) == std::floor(tokens_later - cost)
                                           : same_refusal(config, rules_, tokens, tokens_later, cost);
   if (!same_window || window_decides || !same_answer) {

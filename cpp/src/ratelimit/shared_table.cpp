@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <atomic>
+#include <bit>
 #include <limits>
 #include <string>
 #include <utility>
@@ -21,7 +22,23 @@ constexpr SharedTable::Slot kChunk = 1024;
 // A killed process stops between two instructions, as for a signal: only the compiler could reorder what others see.
 void keep_order() noexcept { std::atomic_signal_fence(std::memory_order_seq_cst); }
 
+std::uint32_t tag_of(Seconds window_start) noexcept {
+  const auto bits = std::bit_cast<std::uint64_t>(window_start.count());
+  return static_cast<std::uint32_t>(bits ^ (bits >> 32U));
+}
+
 }  // namespace
+
+// A `Bucket` without the high word of its count. The format lets a writer ignore that word, which then outlasts its
+// window. So it counts only while `window_tag` matches `window_start`.
+struct SharedTable::StoredBucket {
+  double tokens;
+  Seconds last_update;
+  Seconds window_start;
+  Seconds full_at;
+  std::uint32_t count_low;
+  std::uint32_t window_tag;
+};
 
 struct alignas(64) SharedTable::Header {
   std::uint32_t magic;
@@ -36,15 +53,17 @@ struct alignas(64) SharedTable::Header {
   Slot hand;
   Slot redo_slot;  // kNone unless a write is in progress
   Digest redo_key;
-  Bucket redo_bucket;
+  StoredBucket redo_bucket;
+  std::uint32_t redo_count_high;
 };
 
 struct alignas(64) SharedTable::Entry {
   Digest key;
-  Bucket bucket;
+  StoredBucket bucket;
   Slot next;  // in its chain, or in the free list
   Slot older;
   Slot newer;
+  std::uint32_t count_high;
 };
 
 std::size_t SharedTable::bytes_for(std::size_t capacity) noexcept {
@@ -195,7 +214,15 @@ SharedTable::Slot SharedTable::slot_end() const noexcept { return header_->used;
 
 bool SharedTable::occupied(Slot slot) const noexcept { return entries_[slot].key != 0; }
 
-const Bucket& SharedTable::value(Slot slot) const noexcept { return entries_[slot].bucket; }
+Bucket SharedTable::value(Slot slot) const noexcept {
+  const StoredBucket& stored = entries_[slot].bucket;
+  const std::int64_t count_high = stored.window_tag == tag_of(stored.window_start) ? entries_[slot].count_high : 0;
+  Bucket bucket(stored.tokens, stored.last_update);
+  bucket.window_start = stored.window_start;
+  bucket.full_at = stored.full_at;
+  bucket.request_count = (count_high << 32U) | stored.count_low;
+  return bucket;
+}
 
 Decision SharedTable::acquire(Digest key, const BucketConfig& config, Seconds now, double cost) noexcept {
   const Slot slot = find(key);
@@ -250,7 +277,13 @@ void SharedTable::store(Slot slot, Digest key, const Bucket& bucket, Seconds now
 
 void SharedTable::write(Slot slot, Digest key, const Bucket& bucket) noexcept {
   header_->redo_key = key;
-  header_->redo_bucket = bucket;
+  header_->redo_bucket = {.tokens = bucket.tokens,
+                          .last_update = bucket.last_update,
+                          .window_start = bucket.window_start,
+                          .full_at = bucket.full_at,
+                          .count_low = static_cast<std::uint32_t>(bucket.request_count),
+                          .window_tag = tag_of(bucket.window_start)};
+  header_->redo_count_high = static_cast<std::uint32_t>(bucket.request_count >> 32U);
   keep_order();
   header_->redo_slot = slot;
   keep_order();
@@ -261,6 +294,7 @@ void SharedTable::redo() noexcept {
   Entry& entry = entries_[header_->redo_slot];
   entry.key = header_->redo_key;
   entry.bucket = header_->redo_bucket;
+  entry.count_high = header_->redo_count_high;
   keep_order();
   header_->redo_slot = kNone;
   keep_order();

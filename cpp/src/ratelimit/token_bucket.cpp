@@ -15,7 +15,7 @@ double usable(double value) noexcept { return positive(value) ? value : 0.0; }
 
 // How long the enforced window keeps `cost` out, counted from the bucket's last update.
 Seconds window_wait(const Bucket& bucket, const BucketConfig& config, const Rules& rules, double cost) noexcept {
-  if (!rules.enforce_window || bucket.request_count + cost <= config.window_limit) {
+  if (!rules.enforce_window || fits_window(bucket, config, cost)) {
     return Seconds{0.0};
   }
   // The window restarts once it is strictly over. What no window holds, a new one does not admit either.
@@ -78,7 +78,7 @@ void credit_tokens(Bucket& bucket, const BucketConfig& config, double cost) noex
   if (bucket.tokens < config.burst) {
     bucket.tokens = std::min(bucket.tokens + cost, config.burst);
   }
-  bucket.request_count -= std::min(bucket.request_count, static_cast<std::uint32_t>(cost));
+  bucket.request_count -= std::min(bucket.request_count, static_cast<std::int64_t>(cost));
 }
 
 void return_tokens(Bucket& bucket, const BucketConfig& config, const Rules& rules, double cost) noexcept {

@@ -51,7 +51,7 @@ TEST(BucketTable, TheDecisionIsACopy) {
   EXPECT_TRUE(decision.admitted);
   EXPECT_EQ(decision.bucket.tokens, 7.0);
   EXPECT_EQ(decision.bucket.last_update, Seconds{5});
-  EXPECT_EQ(decision.bucket.request_count, 3U);
+  EXPECT_EQ(decision.bucket.request_count, 3);
 }
 
 TEST(BucketTable, AdmitAnswersAndCountsAsCheckDoes) {
@@ -136,7 +136,7 @@ TEST(BucketTable, GiveBackUndoesATake) {
   table.give_back(key_of("a"), kUsual, 4);
   const Bucket bucket = table.peek(key_of("a")).value();
   EXPECT_EQ(bucket.tokens, 10.0);
-  EXPECT_EQ(bucket.request_count, 0U);
+  EXPECT_EQ(bucket.request_count, 0);
   EXPECT_EQ(bucket.full_at, bucket.last_update);
   EXPECT_EQ(table.counters().allowed, 0U);
 }
@@ -147,7 +147,7 @@ TEST(BucketTable, GiveBackNeverOverfills) {
   table.give_back(key_of("a"), kUsual, 500);
   table.give_back(key_of("a"), kUsual, 500);
   EXPECT_EQ(table.peek(key_of("a"))->tokens, 10.0);
-  EXPECT_EQ(table.peek(key_of("a"))->request_count, 0U);
+  EXPECT_EQ(table.peek(key_of("a"))->request_count, 0);
   EXPECT_EQ(table.counters().allowed, 0U);
   table.give_back(key_of("evicted meanwhile"), kUsual, 1);
   EXPECT_EQ(table.size(), 1U);

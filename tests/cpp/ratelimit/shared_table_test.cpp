@@ -77,6 +77,25 @@ TEST(SharedTable, RepairCompletesAWriteThatWasCutShort) {
   EXPECT_EQ(table.size(), 1U);
 }
 
+TEST(SharedTable, TheHighWordOfACountEndsWithItsWindowAlsoIfAWriterIgnoresIt) {
+  constexpr std::size_t kWindowStart = 128 + 24;
+  constexpr std::size_t kCountLow = 128 + 40;
+  Memory memory(4);
+  SharedTable table = memory.open().value();
+  Bucket bucket(1.0, Seconds{1.0});
+  bucket.request_count = (std::int64_t{3} << 32U) + 7;
+  table.put(digest(1), bucket, kUsual, Seconds{1.0});
+  table.repair();
+  EXPECT_EQ(table.peek(digest(1)).value_or(Bucket()).request_count, bucket.request_count);
+  std::uint32_t low = 0;
+  std::memcpy(&low, &memory.bytes()[kCountLow], sizeof(low));
+  EXPECT_EQ(low, 7U);
+
+  const double next_window = 62.5;
+  std::memcpy(&memory.bytes()[kWindowStart], &next_window, sizeof(next_window));
+  EXPECT_EQ(table.peek(digest(1)).value_or(Bucket()).request_count, 7);
+}
+
 TEST(SharedTable, EvictsInsteadOfGrowingWhenMemoryIsOut) {
   Memory memory(5000);
   EXPECT_EQ(memory.open(never).error().code, Errc::out_of_memory);

@@ -95,10 +95,10 @@ TEST(Refill, TheWindowRestartsOnceItIsStrictlyOver) {
   Bucket bucket(10.0, Seconds{0});
   bucket.request_count = 7;
   refill(bucket, config, Seconds{60});
-  EXPECT_EQ(bucket.request_count, 7U);
+  EXPECT_EQ(bucket.request_count, 7);
   EXPECT_EQ(bucket.window_start, Seconds{0});
   refill(bucket, config, Seconds{60.5});
-  EXPECT_EQ(bucket.request_count, 0U);
+  EXPECT_EQ(bucket.request_count, 0);
   EXPECT_EQ(bucket.window_start, Seconds{60.5});
 }
 
@@ -127,7 +127,7 @@ TEST(TryAcquire, AdmitsTheBurstAndThenTheRate) {
   EXPECT_FALSE(try_acquire(bucket, config, {}, Seconds{0.9}, 1));
   EXPECT_TRUE(try_acquire(bucket, config, {}, Seconds{1}, 1));
   EXPECT_FALSE(try_acquire(bucket, config, {}, Seconds{1}, 1));
-  EXPECT_EQ(bucket.request_count, 11U);
+  EXPECT_EQ(bucket.request_count, 11);
 }
 
 TEST(TryAcquire, ACostIsTakenWholeOrNotAtAll) {
@@ -136,7 +136,7 @@ TEST(TryAcquire, ACostIsTakenWholeOrNotAtAll) {
   EXPECT_TRUE(try_acquire(bucket, config, {}, Seconds{0}, 7));
   EXPECT_FALSE(try_acquire(bucket, config, {}, Seconds{0}, 4));
   EXPECT_DOUBLE_EQ(bucket.tokens, 3.0);
-  EXPECT_EQ(bucket.request_count, 7U);
+  EXPECT_EQ(bucket.request_count, 7);
   EXPECT_TRUE(try_acquire(bucket, config, {}, Seconds{0}, 3));
   EXPECT_FALSE(try_acquire(bucket, config, {}, Seconds{1e9}, 11));
   EXPECT_FALSE(try_acquire(bucket, config, {}, Seconds{1e9}, kInfinity));

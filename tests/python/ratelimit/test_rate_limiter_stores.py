@@ -120,6 +120,17 @@ async def test_a_random_trace_gives_what_the_embedded_store_gives(store, options
         assert repr(await call(sides[0])) == repr(await call(sides[1]))
 
 
+@pytest.mark.parametrize("gigabytes", [5, 300])
+async def test_a_quota_in_bytes_holds_beyond_32_bits(store, gigabytes):
+    config = RateLimitConfig(gigabytes * 10**9, 10**15, DAY_S)
+    limiter = TokenBucketRateLimiter(config, store=store, store_timeout=30, enforce_window=True)
+    remaining = [await remaining_after(limiter, 10**9) for _ in range(gigabytes)]
+    assert remaining == [each * 10**9 for each in reversed(range(gigabytes))]
+    assert not await limiter.allow("a")
+    await limiter.refund("a", 2 * 10**9)
+    assert (await limiter.peek("a"))["remaining"] == 2 * 10**9
+
+
 async def test_peek_reports_the_quota_and_spends_nothing(store):
     limiter = limiter_on(store, 3)
     for key in KEYS:

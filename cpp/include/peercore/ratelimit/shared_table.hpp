@@ -60,9 +60,10 @@ class SharedTable {
   [[nodiscard]] Slot least_recent() const noexcept;
   [[nodiscard]] Slot slot_end() const noexcept;
   [[nodiscard]] bool occupied(Slot slot) const noexcept;
-  [[nodiscard]] const Bucket& value(Slot slot) const noexcept;
+  [[nodiscard]] Bucket value(Slot slot) const noexcept;
 
  private:
+  struct StoredBucket;
   struct Header;
   struct Entry;
 

@@ -40,7 +40,7 @@ struct Rules {
 /// One client's allowance. Times are readings of one monotonic clock.
 /// Invariant: tokens <= burst of the config it was last checked with.
 struct Bucket {
-  Bucket() noexcept {}  // a constructor of its own makes its tail padding usable by KeyTable's entry
+  Bucket() noexcept = default;
   Bucket(double tokens_, Seconds now) noexcept : tokens(tokens_), last_update(now), window_start(now), full_at(now) {}
 
   double tokens = 0.0;
@@ -49,7 +49,8 @@ struct Bucket {
   /// From this time on, dropping the bucket loses nothing: it has refilled, and no request counts against an enforced
   /// window. The tables call such a bucket full.
   Seconds full_at{0.0};
-  std::uint32_t request_count = 0;
+  /// The costs that were admitted in this window, added up. A quota in bytes needs more than 32 bits.
+  std::int64_t request_count = 0;
 };
 
 /// Maximum `retry_after` reported, for buckets that never refill: a number every JSON reader and HTTP client can hold.
@@ -96,6 +97,11 @@ void update_full_at(Bucket& bucket, const BucketConfig& config, const Rules& rul
 [[nodiscard]] std::int64_t integer_retry_after(const Bucket& bucket, const BucketConfig& config, const Rules& rules,
                                                double cost) noexcept;
 
+/// Whether the current window has room for `cost`.
+[[nodiscard]] inline bool fits_window(const Bucket& bucket, const BucketConfig& config, double cost) noexcept {
+  return static_cast<double>(bucket.request_count) + cost <= config.window_limit;
+}
+
 inline void refill(Bucket& bucket, const BucketConfig& config, Seconds now) noexcept {
   const double elapsed = (now - bucket.last_update).count();
   if (elapsed > 0.0) {
@@ -124,7 +130,7 @@ inline void update_full_at(Bucket& bucket, const BucketConfig& config, const Rul
 inline double remaining(const Bucket& bucket, const BucketConfig& config, const Rules& rules) noexcept {
   double available = bucket.tokens;
   if (rules.enforce_window) {
-    available = std::min(available, config.window_limit - bucket.request_count);
+    available = std::min(available, config.window_limit - static_cast<double>(bucket.request_count));
   }
   return std::max(available, 0.0);
 }
@@ -133,10 +139,10 @@ inline bool try_acquire(Bucket& bucket, const BucketConfig& config, const Rules&
                         double cost) noexcept {
   refill(bucket, config, now);
   const bool enough = bucket.tokens + rules.slack.count() * config.refill_rate >= cost;
-  const bool in_window = !rules.enforce_window || bucket.request_count + cost <= config.window_limit;
+  const bool in_window = !rules.enforce_window || fits_window(bucket, config, cost);
   if (enough && in_window) {
     bucket.tokens -= cost;
-    bucket.request_count += static_cast<std::uint32_t>(cost);
+    bucket.request_count += static_cast<std::int64_t>(cost);
   }
   update_full_at(bucket, config, rules);  // on refusal too: the config may be another one than last time
   return enough && in_window;
