@@ -338,10 +338,10 @@ async def _purge(
         unknown = [each for each in ids or () if not await target.records(message_ids=[each])]
         wanted = await resolved(target, wanted)
         counts: dict[str, int] = await target.purge(
-            status=wanted.status,
-            recipient_id=wanted.recipient,
-            older_than=wanted.before,
-            message_ids=ids or None,
+            status=... if wanted.status is None else wanted.status,
+            recipient_id=... if wanted.recipient is None else wanted.recipient,
+            older_than=wanted.before or ...,
+            message_ids=ids or ...,
             dry_run=dry_run,
         )
         if compact and not dry_run:

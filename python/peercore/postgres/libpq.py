@@ -144,10 +144,16 @@ def read_url(rest: str) -> Parameters:
 
     # Every parameter that libpq does not define is a server setting, as are the assignments in `options`.
     options = given.pop("options", "")
-    settings = {name.replace("-", "_"): re.sub(r"\\(.)", r"\1", value) for name, value in _OPTION.findall(options)}
+    settings = _assignments(options)
     known = (*_FOR_ASYNCPG, *_NUMBERS, *_WITHOUT_EFFECT, *_CHOICES)
     settings |= {name: value for name, value in given.items() if name not in known}
     settings = {name.lower(): value for name, value in settings.items() if name.lower() != "client_encoding"}
+    if "search_path" not in settings and "search_path" in _assignments(os.environ.get("PGOPTIONS", "")):
+        # Ignoring it would make deployments share their tables, and following it would hide the existing ones.
+        raise ValueError(
+            "PGOPTIONS sets a search_path, which peercore does not read: add ?search_path=SCHEMA to the URL. "
+            "Tables that it has created without one are in the user's default schema, usually public"
+        )
     startup = {name: settings.pop(name) for name in _AT_STARTUP if name in settings}
     if switches := _OPTION.sub("", options).strip():
         startup["options"] = switches
@@ -160,6 +166,11 @@ def read_url(rest: str) -> Parameters:
         startup,
         settings,
     )
+
+
+def _assignments(options: str) -> dict[str, str]:
+    """Return the server settings in libpq's ``options``, by their lower-case names."""
+    return {name.replace("-", "_").lower(): re.sub(r"\\(.)", r"\1", value) for name, value in _OPTION.findall(options)}
 
 
 def _keywords(rest: str) -> dict[str, str]:

@@ -89,7 +89,7 @@ class HttpDeliveryWorker(DeliveryWorker):
 
     The message's id is sent as ``Idempotency-Key``. It is percent-encoded unless it is printable ASCII without a space
     at either end. An attempt is one request, whatever the pool's settings for retries and redirects are. The exception
-    is a connection that has been idle for 4 s or more, which only a message with a further attempt left uses. If it
+    is a connection that has been idle for some seconds, which only a message with a further attempt left uses. If it
     closes before any response, the request is sent once more within the attempt.
 
     - A 2xx response is a delivery, whatever its body.

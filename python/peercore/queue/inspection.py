@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, cast
 
 from peercore.outbox.store import Recall
@@ -161,10 +162,10 @@ class QueueInspection(QueueHandle):
     async def purge(
         self,
         *,
-        status: str | None = None,
-        recipient_id: str | None = None,
-        older_than: datetime | None = None,
-        message_ids: Iterable[str] | None = None,
+        status: str | EllipsisType | None = ...,
+        recipient_id: str | EllipsisType | None = ...,
+        older_than: datetime | EllipsisType | None = ...,
+        message_ids: Iterable[str] | EllipsisType | None = ...,
         dry_run: bool = False,
     ) -> dict[str, int]:
         """Delete messages, and return a dict from each status to the number of deleted messages.
@@ -186,7 +187,22 @@ class QueueInspection(QueueHandle):
             Delete only the messages with these ids. An empty list deletes nothing.
         dry_run
             Only count the messages, and change nothing.
+
+        Raises
+        ------
+        ValueError
+            All the given filters are None, as after a lookup that has found nothing. Beside another filter, or in a dry
+            run, None matches every message.
         """
+        filters = {"status": status, "recipient_id": recipient_id, "older_than": older_than, "message_ids": message_ids}
+        given = {name: value for name, value in filters.items() if value is not ...}
+        if given and not dry_run and all(value is None for value in given.values()):
+            arguments = ", ".join(f"{name}=None" for name in given)
+            raise ValueError(f"purge({arguments}) would delete all messages; to do that, call it without arguments")
+        status = None if status is ... else status
+        recipient_id = None if recipient_id is ... else recipient_id
+        older_than = None if older_than is ... else older_than
+        message_ids = None if message_ids is ... else message_ids
         if isinstance(message_ids, str | bytes):  # each character would be taken for an id
             raise TypeError(f"message_ids must be a list of ids, not the single value {message_ids!r}")
         filter_ = _filter(status, recipient_id, older_than, message_ids)

@@ -248,6 +248,16 @@ async def test_purge(queue, wall_clock):
     assert (await queue.get_stats()).total_messages == 0
 
 
+@pytest.mark.parametrize("name", ["recipient_id", "message_ids", "status", "older_than"])
+async def test_a_filter_that_is_none_does_not_purge_everything(queue, name):
+    await put(queue)
+    with pytest.raises(ValueError, match=rf"purge\({name}=None\) would delete all"):
+        await queue.purge(**{name: None})
+    assert await queue.purge(**{name: None}, dry_run=True) == {"pending": 1}
+    other = {"recipient_id": "bob"} if name == "status" else {"status": "pending"}
+    assert await queue.purge(**{name: None}, **other) == {"pending": 1}
+
+
 async def test_a_recipient_without_a_name_is_one_like_others(queue):
     """Least of all does "", from a variable that is not set, stand for everybody."""
     await dead(queue, 2)

@@ -92,6 +92,21 @@ def test_a_security_requirement_in_the_environment_is_not_ignored(monkeypatch, v
         server_url("postgresql:///db")
 
 
+@pytest.mark.parametrize("options", ["-c search_path=staging", "-cjit=off --SEARCH-PATH=staging,public"])
+def test_a_schema_in_the_environment_is_neither_ignored_nor_followed(monkeypatch, options):
+    monkeypatch.setenv("PGOPTIONS", options)
+    for url in ("postgresql://db/shop", "postgresql://db/shop?options=-cjit%3Doff"):
+        with pytest.raises(ValueError, match=r"PGOPTIONS.*\?search_path="):
+            server_url(url)
+    for rest in ("db/shop?search_path=public", "db/shop?options=-csearch_path%3Dpublic"):
+        assert read_url(rest).settings == {"search_path": "public"}
+
+
+def test_other_settings_in_the_environment_are_ignored(monkeypatch):
+    monkeypatch.setenv("PGOPTIONS", "-c application_name=search_path")
+    assert read_url("db/shop").settings == {}
+
+
 async def test_a_mistyped_parameter_is_named(queue_url, open_queue):
     with pytest.raises(sqlite3.OperationalError, match="conect_timeout"):
         await put(open_queue(f"{queue_url}&conect_timeout=5"))

@@ -19,8 +19,15 @@ from tests.python.release import surface
 
 DATA = Path(__file__).parents[2] / "data"
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
+PURGE = "peercore.services.persistent_offline_queue:PersistentOfflineQueue.purge"
 # The breaks since the last release. Each has an upgrade step in the changelog.
-INTENDED_BREAKS = {"peercore.mailbox:Mailbox: the default of ttl was 259200.0, is None"}
+INTENDED_BREAKS = {
+    "peercore.mailbox:Mailbox: the default of ttl was 259200.0, is None",
+    *(
+        f"{PURGE}: the default of {name} was None, is ..."
+        for name in ("status", "recipient_id", "older_than", "message_ids")
+    ),
+}
 
 
 def breaks(released, present):
