@@ -1,4 +1,4 @@
-"""The CPU time of a POST with 50 kB of JSON, after a cookie, by `request_full` and with an `SSLContext`."""
+"""The CPU time of a POST with 50 kB of JSON, with a cookie, by `request_full` and with an `SSLContext`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from peercore.bench.rounds import ResultsDiffer, Side, interleave, own_code
 from peercore.bench.scale import Scale
 from peercore.services import connection_pool
 
-COOKIE, WHOLE, CONTEXT = (f"POST 50 kB JSON {how}" for how in ("after a cookie", "by request_full", "with ssl=context"))
+COOKIE, WHOLE, CONTEXT = (f"POST 50 kB JSON {how}" for how in ("with a cookie", "by request_full", "with ssl=context"))
 FLOORS = {COOKIE: 2.2, WHOLE: 2.2, CONTEXT: 1.7}
 _BODY = json.loads(json.dumps({"peers": MEDIUM["peers"] * 22}))
 _LOCATIONS = f"""
@@ -54,7 +54,8 @@ async def _open(stack: AsyncExitStack, server: nginx.Nginx, ca_file: Path) -> di
         manager.register_peer("named", f"http://localhost:{server.port}")  # an IP address cannot set a cookie
         manager.register_peer("plain", server.url)
         manager.register_peer("tls", server.tls_url)
-        await manager.get("named", "/login")
+    await managers["v1.2"].get("named", "/login")  # its session keeps the cookie
+    login = await managers[PEERCORE].request_full("named", "GET", "/login", allow_redirects=False)
     session = await stack.enter_async_context(aiohttp.ClientSession())
     context = ssl.create_default_context(cafile=ca_file)
 
@@ -66,7 +67,10 @@ async def _open(stack: AsyncExitStack, server: nginx.Nginx, ca_file: Path) -> di
             return await response.json()
 
     return {
-        COOKIE: {name: partial(each.post, "named", "/private", json=_BODY) for name, each in managers.items()},
+        COOKIE: {
+            PEERCORE: partial(managers[PEERCORE].post, "named", "/private", json=_BODY, cookies=login.cookies),
+            "v1.2": partial(managers["v1.2"].post, "named", "/private", json=_BODY),
+        },
         WHOLE: {PEERCORE: by_request_full, "aiohttp": by_aiohttp},
         CONTEXT: {name: partial(each.post, "tls", SINK, json=_BODY, ssl=context) for name, each in managers.items()},
     }

@@ -787,7 +787,7 @@ class HttpPeer:
     def secure(self) -> bool: ...
     @property
     def connections(self) -> int: ...
-    ignores_cookies: bool
+    keeps_cookies: bool
     has_cookies: bool
     def exchange(
         self,

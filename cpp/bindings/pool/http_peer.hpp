@@ -103,10 +103,10 @@ class HttpPeer {
     }
   }
 
-  /// Empty: only the calls that return just the body raise after a 4xx.
+  /// Empty: only the calls that return just the body, or stream it, raise after a 4xx.
   std::optional<bool> raise_for_status;
-  bool ignores_cookies = false;  ///< Python need not see responses that set one
-  bool has_cookies = false;      ///< Python has to see every request
+  bool keeps_cookies = false;  ///< Python has to see the responses that set one
+  bool has_cookies = false;    ///< Python has to see every request
 
  private:
   struct Origins {

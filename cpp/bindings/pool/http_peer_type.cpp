@@ -303,8 +303,8 @@ const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(o
       .def_property_readonly("secure", [](Self self) { return self.peer->url().secure(); })
       .def_property_readonly("connections", &open_connections)
       .def_property(
-          "ignores_cookies", [](Self self) { return self.peer->ignores_cookies; },
-          [](Self self, bool value) { self.peer->ignores_cookies = value; })
+          "keeps_cookies", [](Self self) { return self.peer->keeps_cookies; },
+          [](Self self, bool value) { self.peer->keeps_cookies = value; })
       .def_property(
           "has_cookies", [](Self self) { return self.peer->has_cookies; },
           [](Self self, bool value) { self.peer->has_cookies = value; });

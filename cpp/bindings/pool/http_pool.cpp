@@ -86,9 +86,6 @@ Ref copy_of_pairs(PyObject* given) {
   return copy;
 }
 
-// Whether the call goes to a `post_target`.
-bool has_whole_target(CallKind kind) noexcept { return kind == CallKind::single_post || kind == CallKind::json_post; }
-
 // A str, or null with a Python error set.
 Ref post_target_of(PyObject* base, PyObject* path) {
   Py_ssize_t base_size = 0, path_size = 0;
@@ -119,7 +116,7 @@ bool read_body(const RequestCall& call, RequestArguments& arguments, std::string
   }
   if (PyBytes_CheckExact(data)) {
     arguments.body = {PyBytes_AS_STRING(data), static_cast<std::size_t>(PyBytes_GET_SIZE(data))};
-    arguments.body_type = has_whole_target(call.kind) ? "application/json" : "application/octet-stream";
+    arguments.body_type = PoolCall::has_whole_target(call.kind) ? "application/json" : "application/octet-stream";
     return true;
   }
   arguments.body_type = "text/plain; charset=utf-8";
@@ -139,8 +136,9 @@ bool can_skip_python(const PublishedPeer& published, const pool::CircuitBreaker*
   // A probe can change the breaker's state, which Python's path logs.
   const bool closed = breaker != nullptr && breaker->state() == pool::CircuitBreaker::State::closed;
   const HttpPeer& peer = **published.http;
-  return closed && !peer.has_cookies && !(has_tracer_provider() && has_default_trace_field(peer)) &&
-         (has_whole_target(kind) || (!published.has_query && allows_an_attempt(published)));
+  return closed && !(has_tracer_provider() && has_default_trace_field(peer)) &&
+         (PoolCall::has_whole_target(kind) ||
+          (!peer.has_cookies && !published.has_query && allows_an_attempt(published)));
 }
 
 // Python's path raises the same error again, and counts it in the metrics.
@@ -152,11 +150,11 @@ Step leave_to_python() {
 // What a call keeps of its own arguments. Throws std::bad_alloc.
 std::unique_ptr<PoolCall> state_of(const RequestCall& call, const HttpPeer& peer) {
   const RequestOptions& options = call.options;
-  const bool returns_body = call.kind == CallKind::body && options.read_response;
   auto state = std::make_unique<PoolCall>();
   state->kind = call.kind;
   state->read_response = options.read_response;
-  state->raise_for_status = options.raise_for_status.value_or(peer.raise_for_status.value_or(returns_body));
+  state->raise_for_status =
+      options.raise_for_status.value_or(peer.raise_for_status.value_or(call.kind == CallKind::body));
   state->allow_redirects = options.allow_redirects;
   state->method = Ref::share(call.method);
   state->path = Ref::share(call.path);
@@ -196,7 +194,7 @@ Step begin(PyObject* pool, const RequestCall& call, PyObject** result) {
     return PyErr_Occurred() != nullptr ? Step::raised : Step::delegate;
   }
   const bool single_post = call.kind == CallKind::single_post;
-  const bool whole_target = has_whole_target(call.kind);
+  const bool whole_target = PoolCall::has_whole_target(call.kind);
   const Ref path = whole_target ? post_target_of(published->base_target, call.path) : Ref::share(call.path);
   if (!path) {
     return Step::raised;

@@ -64,7 +64,7 @@ bool is_redirect(int status) noexcept {
 
 /// Whether a retry, a redirect or an exception may follow from the status. The options decide that in Python.
 bool status_needs_python(const PoolCall& call, int status) noexcept {
-  if (call.kind == CallKind::single_post || call.kind == CallKind::json_post) {
+  if (PoolCall::has_whole_target(call.kind)) {
     return !is_success(status);
   }
   return status >= 500 || (is_redirect(status) && call.allow_redirects) || (status >= 400 && call.raise_for_status);
@@ -77,8 +77,9 @@ PyObject* result_of(PyObject* object) {
   Exchange& exchange = exchange_of(object);
   const PoolCall& call = *exchange.call;
   const net::HttpResponse& response = exchange.http().response;
-  if (exchange.http().error || (response.sets_cookie && !exchange.peer().ignores_cookies) ||
-      status_needs_python(call, response.status)) {
+  const bool stores_cookie =
+      response.sets_cookie && exchange.peer().keeps_cookies && !PoolCall::has_whole_target(call.kind);
+  if (exchange.http().error || stores_cookie || status_needs_python(call, response.status)) {
     return nullptr;
   }
   if (call.kind == CallKind::single_post) {  // Python discards a body that has not arrived with the head

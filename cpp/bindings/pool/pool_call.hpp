@@ -19,6 +19,11 @@ struct PoolCall {
     json_post,    ///< `_post_json`, likewise. If it was given bytes, it returns the body as bytes.
   };
 
+  /// Whether such a call goes to a `post_target`. It carries a job or a webhook, so it never shares cookies.
+  [[nodiscard]] static bool has_whole_target(Kind kind) noexcept {
+    return kind == Kind::single_post || kind == Kind::json_post;
+  }
+
   Kind kind = Kind::body;
   bool read_response = true;  ///< false: it returns an open response in place of the body
   bool raise_for_status = false;

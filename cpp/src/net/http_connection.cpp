@@ -36,8 +36,8 @@ constexpr int kMaxReads = 16;
 /// After a batch of responses, the next requests all follow within this time.
 constexpr Seconds kFresh{1e-3};
 
-/// How long a peer that announces no timeout is trusted to keep an idle connection. uvicorn closes it after 5 s.
-constexpr Seconds kAssumedKeepAlive{4.0};
+/// gunicorn closes an idle connection after 2 s, also if its worker responds as uvicorn.
+constexpr Seconds kGunicornKeepAlive{1.5};
 
 /// After an unhandled exception uvicorn responds as if it kept the connection, and then closes it. The status is
 /// this one, or a higher one that the application has chosen.
@@ -60,6 +60,11 @@ Seconds keep_for(const ResponseHead& head) {
   const char* begin = field.data() + at + std::string_view("timeout=").size();
   const auto parsed = std::from_chars(begin, field.data() + field.size(), seconds);
   return parsed.ec == std::errc{} ? Seconds(seconds > 1 ? seconds - 1.0 : 0.5) : pool::PeerSlots::kForever;
+}
+
+bool may_be_gunicorn(const ResponseHead& head) {
+  const std::string_view server = head.find("server");
+  return server.starts_with("gunicorn") || server.starts_with("uvicorn");
 }
 
 }  // namespace
@@ -238,7 +243,7 @@ void HttpConnection::idle_event() {
 
 bool HttpConnection::stale(Seconds now, bool repeatable) {
   const Seconds rested = now - idle_since_;
-  const Seconds safe_for = keep_for_ < pool::PeerSlots::kForever ? keep_for_ : kAssumedKeepAlive;
+  const Seconds safe_for = keep_for_ < pool::PeerSlots::kForever ? keep_for_ : assumed_keep_alive_;
   if (!repeatable && (last_status_ >= kInternalServerError || rested >= safe_for)) {
     return true;
   }
@@ -248,7 +253,7 @@ bool HttpConnection::stale(Seconds now, bool repeatable) {
   return stream_->peek().kind != Kind::would_block;
 }
 
-bool HttpConnection::is_long_idle(Seconds now) const noexcept { return now - idle_since_ >= kAssumedKeepAlive; }
+bool HttpConnection::is_long_idle(Seconds now) const noexcept { return now - idle_since_ >= assumed_keep_alive_; }
 
 bool HttpConnection::waits_for_peer() const noexcept {
   if (reading_paused_ || !exchange_->sent_) {
@@ -372,6 +377,8 @@ bool HttpConnection::feed(std::string_view bytes) {
 bool HttpConnection::on_head() {
   const ResponseHead& head = parser_.head();
   keep_for_ = keep_for(head);  // now: its fields are views of what has just been read
+  const bool is_announced = keep_for_ < pool::PeerSlots::kForever;
+  assumed_keep_alive_ = !is_announced && may_be_gunicorn(head) ? kGunicornKeepAlive : kAssumedKeepAlive;
   HttpResponse& response = exchange_->response;
   exchange_->head_arrived_ = true;
   if (exchange_->request.streaming) {

@@ -15,6 +15,7 @@ from peercore import _core
 from peercore.base.url import parse_url
 from peercore.pool.aiohttp_session import SessionSettings
 from peercore.pool.call import MIN_TIMEOUT_S, OWN, Call, CallKind
+from peercore.pool.cookies import cookies_for
 from peercore.pool.error_import import import_errors
 from peercore.pool.peer import Peer
 from peercore.pool.response import PooledResponse, RequestInfo
@@ -131,7 +132,7 @@ class AiohttpExchange:
             options["ssl"] = call.ssl
         elif tls:
             options["ssl"] = await peer.sessions.ssl_for(tls)
-        await peer.cookies.open_jar()
+        jar = await peer.cookies_of(call).open_jar()
         if call.lease is None:  # a lease holds a slot already
             self._slot = peer.reserve(call, total)
             began = time.monotonic()
@@ -142,6 +143,8 @@ class AiohttpExchange:
             raise RuntimeError("the connections to this peer were closed")
         options["timeout"] = aiohttp.ClientTimeout(**call.timeouts._replace(total=total)._asdict())
         url = _url_of(call)
+        if options.get("cookies"):
+            options["cookies"] = cookies_for(str(url), options["cookies"])
         defaults = call.applicable_defaults()
         options["headers"] = [*call.own_headers(), *((name, private_value(value, url)) for name, value in defaults)]
         if any(name.lower() == "authorization" for name, _ in (*call.headers, *defaults)):
@@ -152,8 +155,8 @@ class AiohttpExchange:
         settings = SessionSettings(
             socket_path, peer.config.keepalive_timeout, fingerprint, call.kind is CallKind.SINGLE_POST
         )
-        session = await peer.sessions.get(settings, peer.cookies.jar)
-        return await session.request(call.method, url, trace_request_ctx=self, **options)
+        async with await peer.sessions.open(settings, jar) as session:
+            return await session.request(call.method, url, trace_request_ctx=self, **options)
 
     def _take_head(self, response: Any, history: tuple[PooledResponse, ...]) -> RequestInfo:
         """Copy the response's status and headers. Return its request, without the peer's private default headers."""

@@ -1,7 +1,8 @@
 """The aiohttp sessions of a peer, for the requests that only aiohttp can make.
 
-`AiohttpExchange` gets its session here. A session belongs to one event loop and has fixed connector settings, so a peer
-may need several. They are cached so that their connections are reused.
+`AiohttpExchange` gets a session for each attempt, because a session has a single cookie jar. The sessions share
+connectors, which are cached so that their connections are reused. A connector belongs to one event loop and has fixed
+settings, so a peer may need several.
 """
 
 from __future__ import annotations
@@ -25,11 +26,14 @@ MAX_TLS_SETTINGS = 16
 """Different TLS settings of one peer whose contexts are kept."""
 
 ASSUMED_KEEP_ALIVE_S = 4.0
-"""How long a peer that announces no timeout is trusted to keep an idle connection. uvicorn closes it after 5 s."""
+"""How long a peer that announces no timeout is trusted to keep an idle connection. Many close it after 5 s."""
+
+GUNICORN_KEEP_ALIVE_S = 1.5
+"""The same for gunicorn, which closes it after 2 s, also if its worker responds as uvicorn."""
 
 
 class SessionSettings(NamedTuple):
-    """The settings that are fixed for a session. Requests share connections only if they agree in all of them."""
+    """The settings that are fixed for a connector. Requests share connections only if they agree in all of them."""
 
     socket_path: str  # of a Unix socket, or ""
     keepalive_timeout: float
@@ -38,25 +42,25 @@ class SessionSettings(NamedTuple):
 
 
 class Sessions:
-    """A peer's aiohttp sessions, one for each event loop, and so their open connections.
+    """Opens a peer's aiohttp sessions, and keeps their connectors, one for each event loop.
 
     Each is held by an async generator: `asyncio.run` closes those at its end, even if the pool is never stopped.
     """
 
     def __init__(self) -> None:
-        # Each value is a session and the generator that holds it.
+        # Each value is a factory of sessions, and the generator that holds their connector.
         self._open: dict[tuple[asyncio.AbstractEventLoop, SessionSettings], tuple[Any, AsyncGenerator[Any]]] = {}
         self._ssl: dict[str, ssl.SSLContext] = {}
 
-    async def get(self, settings: SessionSettings, jar: Any) -> Any:
-        """Return the session of the running loop. Never suspends."""
+    async def open(self, settings: SessionSettings, jar: Any) -> Any:
+        """Return a new session, whose connections and open responses outlast it. Never suspends."""
         key = (asyncio.get_running_loop(), settings)
         if key not in self._open:
             for ended in [each for each in list(self._open) if each[0].is_closed()]:
                 self._open.pop(ended, None)
-            holder = _session(settings, jar)
+            holder = _session_factory(settings)
             self._open[key] = await anext(holder), holder
-        return self._open[key][0]
+        return self._open[key][0](cookie_jar=jar)
 
     async def ssl_for(self, tls: dict[str, Any]) -> ssl.SSLContext:
         """Return a context with these settings: always the same object, or no connection would be reused."""
@@ -69,12 +73,12 @@ class Sessions:
         return found
 
     def take_own(self) -> list[AsyncGenerator[Any]]:
-        """Give up the sessions of the running loop; the caller closes them with `aclose`."""
+        """Give up the connectors of the running loop; the caller closes them with `aclose`."""
         loop = asyncio.get_running_loop()
         return [self._open.pop(key)[1] for key in list(self._open) if key[0] is loop]
 
     def close_soon(self) -> None:
-        """Close every session on its own loop, from any thread."""
+        """Close every connector on its own loop, from any thread."""
         self._ssl.clear()
         while self._open:
             (loop, _), (_, holder) = self._open.popitem()
@@ -82,11 +86,11 @@ class Sessions:
                 loop.call_soon_threadsafe(lambda each: asyncio.ensure_future(each.aclose()), holder)
 
 
-async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
-    """Yield one session, and close it when the generator is closed.
+async def _session_factory(settings: SessionSettings) -> AsyncGenerator[Any]:
+    """Yield a function that makes sessions on one connector, and close that when the generator is closed.
 
-    A server may close an idle connection just as we send on it. Like the native client, the session therefore does not
-    use a connection that is close to its idle timeout for a request that cannot be repeated.
+    A server may close an idle connection just as we send on it. Like the native client, the connector therefore does
+    not use a connection that is close to its idle timeout for a request that cannot be repeated.
     """
     import aiohttp
 
@@ -125,7 +129,7 @@ async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
         async def start(self, connection: Any) -> Any:
             protocol = connection.protocol
             await super().start(connection)
-            seconds = _safe_idle_seconds(self.headers.get("Keep-Alive", ""))
+            seconds = _safe_idle_seconds(self.headers)
             self.content.on_eof(lambda: safe_until.update({protocol: time.monotonic() + seconds}))
             # After a 5xx, uvicorn closes the connection a moment later, under the next request.
             if self.status >= 500 or (protocol in forwarded and not _proxy_keeps_connection(self.headers)):
@@ -142,14 +146,15 @@ async def _session(settings: SessionSettings, jar: Any) -> AsyncGenerator[Any]:
         options["ssl"] = aiohttp.Fingerprint(fingerprint)
     connector = Connector(socket_path, **options) if socket_path else Connector(**options)
     connector._factory = partial(PoolProtocol, asyncio.get_running_loop(), head_first=head_first)
-    async with aiohttp.ClientSession(
-        connector=connector,
-        cookie_jar=jar,
-        trace_configs=[tracing],
-        request_class=OriginCheckedRequest,
-        response_class=Response,
-    ) as session:
-        yield session
+    async with connector:
+        yield partial(
+            aiohttp.ClientSession,
+            connector=connector,
+            connector_owner=False,
+            trace_configs=[tracing],
+            request_class=OriginCheckedRequest,
+            response_class=Response,
+        )
 
 
 async def _keep_tls(_session: Any, context: Any, details: Any) -> None:
@@ -183,10 +188,12 @@ def _proxy_keeps_connection(headers: Any) -> bool:
     return "keep-alive" in ",".join(headers.getall("Connection", ())).lower()
 
 
-def _safe_idle_seconds(keep_alive: str) -> float:
+def _safe_idle_seconds(headers: Any) -> float:
     """Return how long an idle connection can be trusted: a second less than the Keep-Alive header announces."""
-    announced = re.search(r"timeout=([0-9]{1,9})", keep_alive)
-    return max(int(announced[1]) - 1, 0.5) if announced else ASSUMED_KEEP_ALIVE_S
+    if announced := re.search(r"timeout=([0-9]{1,9})", headers.get("Keep-Alive", "")):
+        return max(int(announced[1]) - 1, 0.5)
+    may_be_gunicorn = headers.get("Server", "").startswith(("gunicorn", "uvicorn"))
+    return GUNICORN_KEEP_ALIVE_S if may_be_gunicorn else ASSUMED_KEEP_ALIVE_S
 
 
 def _ssl_context(tls: dict[str, Any]) -> ssl.SSLContext:

@@ -22,7 +22,7 @@ from peercore import _core
 from peercore.base import tracing
 from peercore.base.failures import unsent
 from peercore.base.failures.unsent import Unsent
-from peercore.pool.aiohttp_exchange import AiohttpExchange, require_aiohttp
+from peercore.pool.aiohttp_exchange import AiohttpExchange
 from peercore.pool.call import MIN_TIMEOUT_S, Call, CallKind, time_left
 from peercore.pool.config import ConnectionMetrics
 from peercore.pool.error_import import import_errors
@@ -352,20 +352,15 @@ async def _send_and_follow(
         connecting = hop.target.connect(call.lease, call.timeouts.connect or 0.0)
         await connecting
         return connecting, hop.info(connecting)
-    if hop.cookies:
-        await require_aiohttp(frozenset({"cookies"}))
-        await peer.cookies.open_jar()
     while True:
         exchange = await hop.send(ends) if first is None else first
         first = None
         info = hop.info(exchange)
         try:
-            if exchange.sets_cookie and not hop.target.ignores_cookies:
-                fields = Headers(exchange.headers).getall("set-cookie")
-                hop.target.ignores_cookies = not await peer.cookies.store(exchange.url, fields)
-                peer.note_cookies()
             # A redirect is followed even if its unused body is broken.
             redirects = call.follow and exchange.status in REDIRECTS and not peer.closed
+            if exchange.sets_cookie:
+                await hop.keep_cookies(exchange, is_followed=redirects)
             if not (redirects and await hop.follow(exchange, info)):
                 return exchange, info
         except BaseException:

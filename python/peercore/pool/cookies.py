@@ -1,16 +1,20 @@
-"""Keeps the cookies of one peer.
+"""Reads the cookies that a response sets, and adds cookies to requests.
 
-v1.2's aiohttp session sent cookies back automatically, but the native client has no cookie jar. To keep the same rules
+Calls may act for different users, so a jar normally lasts only through the redirects of one call. With
+``compat="v1.2"``, the requests to a peer share one, as they did in v1.2's aiohttp session. To keep that session's rules
 we use aiohttp's jar. `attempts` calls `store` for a response that sets cookies, and `added_to` before a request.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import cache
 from typing import Any
-lazy from http.cookies import CookieError, SimpleCookie
+lazy from http.cookies import CookieError, Morsel, SimpleCookie
 
 from peercore.base.logs import get_logger
-from peercore.base.url import parse_url
+from peercore.base.url import Url, parse_url
 from peercore.pool.error_import import import_errors
 
 logger = get_logger(__name__)
@@ -24,19 +28,14 @@ class Cookies:
 
     def __init__(self) -> None:
         self.jar: Any = None
-        self._unavailable = False
 
     async def open_jar(self) -> Any:
         """Return the jar, made at the first call; None without aiohttp."""
-        if self.jar is None and not self._unavailable:
+        if self.jar is None:
             await import_errors()  # this also imports aiohttp, in a thread because that is slow
-            try:
-                from aiohttp import CookieJar
-            except ImportError:
-                self._unavailable = True
-                logger.warning("Cookies are not kept: install aiohttp for that")
-            else:
-                self.jar = CookieJar() if self.jar is None else self.jar  # another task may have created it meanwhile
+            jar_type = _jar_type()
+            if jar_type is not None and self.jar is None:  # another task may have created it meanwhile
+                self.jar = jar_type()
         return self.jar
 
     async def store(self, url: str, fields: list[str]) -> bool:
@@ -62,13 +61,9 @@ class Cookies:
 
         For cookies of the same name, `given` (the request's ``cookies=``) overrides the jar, which overrides `headers`.
         """
-        if self.jar is None:
-            return headers
-        found = dict(self.jar.filter_cookies(_url(url)))
+        found = dict(self.jar.filter_cookies(_url(url))) if self.jar else {}
         if given:
-            once = type(self.jar)()  # a temporary jar, so that these cookies are not kept
-            once.update_cookies(given)
-            found.update(once.filter_cookies(_url(url)))
+            found.update(cookies_for(url, given))
         if not found:
             return headers
         own = (part.strip() for name, value in headers if name.lower() == "cookie" for part in value.split(";"))
@@ -76,6 +71,67 @@ class Cookies:
         pairs.update({name: f"{name}={morsel.coded_value}" for name, morsel in found.items()})
         cookie = ("Cookie", "; ".join(pairs[name] for name in sorted(pairs)))
         return [*(pair for pair in headers if pair[0].lower() != "cookie"), cookie]
+
+
+def read_set_cookie(fields: Iterable[str]) -> SimpleCookie:
+    """Return the cookies of Set-Cookie fields, which are split as in RFC 6265, section 5.2.
+
+    `SimpleCookie.load` would take an unknown attribute for a cookie, and drop a cookie whose value is JSON.
+    """
+    cookies = SimpleCookie()
+    for field in fields:
+        pair, *attributes = field.split(";")
+        name, equals, value = (part.strip() for part in pair.partition("="))
+        morsel: Morsel[str] = Morsel()
+        with suppress(CookieError):  # a name or a character that a Morsel cannot hold
+            morsel.set(name, *cookies.value_decode(value))
+            for attribute in attributes:
+                key, has_value, setting = (part.strip() for part in attribute.partition("="))
+                if morsel.isReservedKey(key):
+                    morsel[key] = setting if has_value else True
+            if equals:
+                cookies[name] = morsel
+    return cookies
+
+
+def cookies_for(url: str, given: Any) -> dict[str, Morsel[str]]:
+    """Return those of a call's ``cookies=`` that go to `url`, without their attributes.
+
+    aiohttp's jar is of no use here. It never sends a response's cookie that has a path but no domain.
+    """
+    found = {}
+    for name, value in given.items() if isinstance(given, Mapping) else given:
+        morsel: Morsel[str] = Morsel()
+        if not isinstance(value, Morsel):
+            morsel.set(name, *SimpleCookie().value_encode(value))
+        elif _is_in_scope(value, parse_url(url)):
+            morsel.set(name, value.value, value.coded_value)
+        else:
+            continue
+        found[name] = morsel
+    return found
+
+
+def _is_in_scope(morsel: Morsel[str], url: Url) -> bool:
+    """Return whether the cookie's Domain, Path and Secure attributes allow this URL."""
+    domain = str(morsel["domain"]).lstrip(".").lower()
+    directory = str(morsel["path"]).rstrip("/") + "/"
+    return (
+        (not domain or f".{url.host}".endswith(f".{domain}"))
+        and (url.rest.partition("?")[0] + "/").startswith(directory)
+        and (url.scheme == "https" or not morsel["secure"])
+    )
+
+
+@cache
+def _jar_type() -> Any:
+    """Return aiohttp's `CookieJar`. Without aiohttp, warn once and return None."""
+    try:
+        from aiohttp import CookieJar
+    except ImportError:
+        logger.warning("A cookie that a response has set is not sent back: install aiohttp for that")
+        return None
+    return CookieJar
 
 
 def _url(text: str) -> Any:

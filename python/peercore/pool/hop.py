@@ -36,7 +36,8 @@ class Hop:
         self.params = call.params
         self.headers = call.headers
         self.body = call.body
-        self.cookies = call.given.get("cookies")
+        self.given_cookies = call.given.get("cookies")
+        self.cookies = peer.cookies_of(call)
         # These stay out of `headers`, which responses and errors expose.
         self.default_headers = call.applicable_defaults()
         self.history: tuple[PooledResponse, ...] = ()
@@ -51,8 +52,8 @@ class Hop:
             body = Body(await body.read_whole())
         headers = self._headers_to_send()
         exchange = self._exchange(headers, body, ends)
-        if self.cookies or self.peer.cookies.jar:  # they depend on the URL as it is sent
-            exchange = self._exchange(self.peer.cookies.added_to(headers, exchange.url, self.cookies), body, ends)
+        if self.given_cookies or self.cookies.jar:  # they depend on the URL as it is sent
+            exchange = self._exchange(self.cookies.added_to(headers, exchange.url, self.given_cookies), body, ends)
         try:
             if body.pieces is None:
                 await exchange
@@ -87,6 +88,15 @@ class Hop:
             timeouts=[float(seconds or 0.0) for seconds in (time_left(ends), *call.timeouts[1:])],
             redirected=bool(self.history) or call.has_whole_target,  # either way, `path` is the finished target
         )
+
+    async def keep_cookies(self, exchange: _core.HttpExchange, *, is_followed: bool) -> None:
+        """Store the cookies that a response sets, if a later request could send them."""
+        fields = Headers(exchange.headers).getall("set-cookie")
+        if self.cookies is self.peer.cookies:
+            self.target.keeps_cookies = await self.cookies.store(exchange.url, fields)
+            self.peer.note_cookies()
+        elif is_followed:
+            await self.cookies.store(exchange.url, fields)
 
     async def follow(self, exchange: _core.HttpExchange, info: RequestInfo) -> bool:
         """Become the request that a redirect asks for, and return False if it names no location."""
@@ -135,7 +145,7 @@ class Hop:
                 text = f"refused the redirect to {location}: without TLS the peer's spki_pins cannot be checked"
                 raise (await import_errors()).InvalidRedirect(text, location)
             self.target = target
-            self.cookies = None
+            self.given_cookies = None
             self.default_headers = []
             self._drop_headers(CREDENTIALS.__contains__)
         if userinfo:

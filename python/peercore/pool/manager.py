@@ -95,8 +95,8 @@ class PooledConnectionManager(_core.HttpPool):
         The settings for peers that are registered without their own. `PeerConnectionPool` explains them.
     raise_for_status
         With True, every status of 400 or more raises an exception. With False, no 4xx does. By default, a 4xx
-        raises `StatusError` in the calls that return only the body, and a 429 with ``Retry-After`` is retried first. A
-        single request can also set this option.
+        raises `StatusError` in every call but `request_full`, and a 429 with ``Retry-After`` is retried first. A single
+        request can also set this option.
     retry_timeouts
         Retry a request after a timeout. The default is True.
     retry_non_idempotent
@@ -226,6 +226,9 @@ class PooledConnectionManager(_core.HttpPool):
     def register_peer(self, peer_id: str, base_url: str, **kwargs: Unpack[PeerKeywords]) -> PeerConnectionPool:
         """Register a peer, or give a registered peer new settings. The call needs no running event loop.
 
+        Settings that you omit return to their defaults, apart from ``spki_pins`` and ``proxy``. Pass None to remove one
+        of these.
+
         A peer that is registered again keeps its statistics. It also keeps the state of its circuit breaker, unless the
         URL changes. With ``compat="v1.2"``, it keeps neither.
 
@@ -320,6 +323,7 @@ class PooledConnectionManager(_core.HttpPool):
             elif before is not None:
                 self._keepalive_given_for.discard(peer_id)
             if peer is not None:
+                tls, peer_defaults = peer.with_protections(kwargs, tls, peer_defaults)
                 peer.reconfigure(config, tls, keepalive_given, peer_defaults, self._trailing_slashes.get(peer_id, ""))
                 # An identical registration can be skipped next time, unless it reads mutable objects, files or the
                 # environment. With compat="v1.2" it is never skipped, because it resets the breaker and the metrics.
@@ -406,8 +410,8 @@ class PooledConnectionManager(_core.HttpPool):
             With False, the call returns an open `PooledResponse`, which you must read or release.
         **kwargs
             The keywords of ``aiohttp.ClientSession.request``, with the same defaults. ``data`` may also be an iterable
-            of bytes, and ``ssl`` may also be the path of a CA file. Cookies need aiohttp to be installed, and so do
-            ``proxy``, ``compress``, ``middlewares`` and other rare keywords.
+            of bytes, and ``ssl`` may also be the path of a CA file. ``proxy``, ``compress``, ``middlewares`` and other
+            rare keywords need aiohttp to be installed.
 
             The pool adds two keywords. ``deadline`` limits all attempts together to that many seconds. ``retry=True``
             allows retries whatever the method is.
@@ -429,7 +433,8 @@ class PooledConnectionManager(_core.HttpPool):
         aiohttp.ClientError
             The last attempt failed. For a status of 500 or more, the error is a `ServerError`. For a 4xx it is a
             `StatusError`, and for a 429 with ``Retry-After`` its subclass `TooManyRequests`. All have the ``body``.
-            A 301 to a POST is a `StatusError` too, and a redirect from https to http an `InsecureRedirect`.
+            A redirect that has turned a POST into the GET of something else than its result is a `StatusError` too. A
+            redirect from https to http is an `InsecureRedirect`.
         asyncio.TimeoutError
             The last attempt exceeded ``total_timeout`` or ``read_timeout``, or the ``deadline`` has passed.
         json.JSONDecodeError, UnicodeDecodeError
@@ -533,7 +538,7 @@ class PooledConnectionManager(_core.HttpPool):
             If it is empty, the request goes to exactly the registered URL, with its trailing slash and its query.
             Otherwise it is appended to that URL's path, and the query is kept.
         reuse_idle
-            Also use a connection that has been idle for 4 s or more, which the peer may be about to close. If such a
+            Also use a connection that has been idle for so long that the peer may be about to close it. If such a
             connection closes before any response, send the request once more, so the peer may get it twice. This has no
             effect on a request that needs aiohttp.
 

@@ -45,7 +45,7 @@ class PeerKeywords(TypedDict, total=False):
 class HttpPoolOptions(NamedTuple):
     """The options that v1.2 does not have. None is the default, which `compat` decides."""
 
-    # This one may stay None after `resolved`. A 4xx then raises only in the calls that return just the body.
+    # This one may stay None after `resolved`. A 4xx then raises in every call but `request_full`.
     raise_for_status: bool | None = None
     retry_timeouts: bool | None = None
     retry_non_idempotent: bool | None = None

@@ -14,7 +14,7 @@ import os
 import re
 import sys
 from collections import OrderedDict
-from collections.abc import Hashable
+from collections.abc import Hashable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -68,7 +68,7 @@ class Peer:
         self.through_aiohttp = 0  # the number of attempts that aiohttp has sent
         self.shared_slots: set[_core.HttpExchange] = set()  # reserved for connections of a variant
         self.pauses: set[asyncio.Future[None]] = set()  # the backoff sleeps of requests, which `close` cancels
-        self.cookies = Cookies()
+        self.cookies = Cookies()  # stays empty without compat="v1.2"
         self.sessions = Sessions()
         self._tls = tls
         self._keepalive_given = keepalive_given
@@ -120,7 +120,7 @@ class Peer:
             for name in ("max_connections", "max_keepalive", "keepalive_timeout"):
                 if isinstance(value := getattr(config, name), str):
                     raise TypeError(f"{name} must be a number, not {value!r}")
-            return _core.HttpPeer(
+            native = _core.HttpPeer(
                 ascii_url(url),
                 raise_for_status=None if options.raise_for_status is None else bool(options.raise_for_status),
                 max_connections=config.max_connections,
@@ -136,6 +136,8 @@ class Peer:
         except (ValueError, TypeError) as error:
             kind = TypeError if isinstance(error, TypeError) else ValueError
             raise kind(f"{self._describe(url)}: {error}") from None
+        native.keeps_cookies = options.v1_2
+        return native
 
     def _describe(self, url: str) -> str:
         return f"peer {self.peer_id!r} at {origin_for_log(url)!r}"
@@ -160,6 +162,10 @@ class Peer:
 
     def _natives(self) -> list[_core.HttpPeer]:
         return [each for each in (self.native, *self._variants.values()) if each is not None]
+
+    def cookies_of(self, call: Call) -> Cookies:
+        """Return the jar for one attempt. Jobs and webhooks act for different users, so they never share the peer's."""
+        return self.cookies if self.options.v1_2 and not call.has_whole_target else Cookies()
 
     def note_cookies(self) -> None:
         """Have every request pass through Python for as long as there are cookies to send."""
@@ -274,6 +280,20 @@ class Peer:
         self.native = new
         self.registration = self._snapshot()
         self.note_cookies()
+
+    def with_protections(
+        self, given: Mapping[str, Any], tls: dict[str, Any], defaults: PeerDefaults
+    ) -> tuple[dict[str, Any], PeerDefaults]:
+        """Return new settings with the present pins and proxy, unless the keywords `given` to `register_peer` set them.
+
+        A call that only rotates a key must not send that key to an unchecked server, or past the proxy.
+        """
+        if "spki_pins" not in given and (pins := self._tls.get("spki_pins")):
+            tls = tls | {"spki_pins": pins}
+        proxy = self.defaults.proxy
+        if "proxy" not in given and not defaults.unix_socket and proxy is not None and not proxy.is_from_environment:
+            defaults = defaults._replace(proxy=proxy)
+        return tls, defaults
 
     def note_registration(self, arguments: tuple[Any, ...] | None) -> None:
         """Note the arguments of `register_peer`, with copies of what callers can change in place afterwards."""

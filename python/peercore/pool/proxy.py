@@ -26,6 +26,7 @@ class Proxy(NamedTuple):
     host: str
     port: int
     authorization: str  # the value of Proxy-Authorization, or ""
+    is_from_environment: bool = False
 
     def __repr__(self) -> str:
         return f"<Proxy at {self.host} port {self.port}>"  # the other fields may hold a password
@@ -53,7 +54,8 @@ def proxy_from_environment(base_url: str) -> Proxy | None:
     if not proxy or no_proxy.covers(variables.get("no", ""), url):
         return None
     variable = f"{url.scheme}_proxy"
-    return _parse_proxy(variable if variable in os.environ else variable.upper(), proxy)
+    name = variable if variable in os.environ else variable.upper()
+    return _parse_proxy(name, proxy)._replace(is_from_environment=True)
 
 
 def _parse_proxy(name: str, text: str) -> Proxy:

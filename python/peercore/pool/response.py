@@ -15,10 +15,11 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from types import SimpleNamespace, TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple
-lazy from http.cookies import CookieError, SimpleCookie
+lazy from http.cookies import SimpleCookie
 
 from peercore import _core
 from peercore.pool.body_reader import BodyReader
+from peercore.pool.cookies import read_set_cookie
 from peercore.pool.error_import import import_errors
 from peercore.pool.headers import Headers
 from peercore.pool.stream_end import EndWatch, StreamWatcher
@@ -135,12 +136,8 @@ class _ResponseHead:
 
     @property
     def cookies(self) -> SimpleCookie:
-        """The cookies that this response sets."""
-        cookies = SimpleCookie()
-        for value in self.headers.getall("set-cookie"):
-            with suppress(CookieError):
-                cookies.load(value)
-        return cookies
+        """The cookies that this response sets. To send them back, pass them to a later call as ``cookies=``."""
+        return read_set_cookie(self.headers.getall("set-cookie"))
 
     @property
     def links(self) -> Any:

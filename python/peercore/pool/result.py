@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peercore.pool.call import Call, CallKind
 from peercore.pool.error_import import import_errors
+from peercore.pool.lost_request import lost_request
 from peercore.pool.peer import Peer
 from peercore.pool.response import (
     FullResponse,
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
 
     Exchange = _core.HttpExchange | AiohttpExchange
 
-MOVED_PERMANENTLY = 301
 CLIENT_ERROR = 400
 TOO_MANY_REQUESTS = 429
 SERVER_ERROR = 500
@@ -45,9 +45,9 @@ async def result_of(peer: Peer, call: Call, exchange: Exchange, info: RequestInf
     """
     if call.kind is CallKind.SINGLE_POST and exchange.status:  # the status counts even if the body is broken
         return await _single_post_result(exchange, info)
-    if info.history and (moved := _moved_post(peer, call, info)) is not None:
-        text = "Moved Permanently: the server did not get the POST, so use the new URL, which is in request_info.url"
-        return Refusal((await import_errors()).StatusError(moved.status, text, moved.headers, info))
+    if info.history and (lost := lost_request(peer, call, info, exchange.status, exchange.content_type)) is not None:
+        redirect, text = lost
+        return Refusal((await import_errors()).StatusError(redirect.status, text, redirect.headers, info))
     status = exchange.status
     if exchange.failed and not (status >= CLIENT_ERROR and await _has_broken_body(exchange)):
         raise (await import_errors()).failure_of(exchange, info)
@@ -91,7 +91,7 @@ def _is_error(call: Call, status: int) -> bool:
     if call.kind is CallKind.JSON_POST:
         return status >= 300 or 0 < status < 200
     if call.raise_for_status is None:  # a 4xx's body would pass for a result
-        raises_for_4xx = call.kind is CallKind.BODY and call.read_response
+        raises_for_4xx = call.kind is CallKind.BODY
     else:
         raises_for_4xx = bool(call.raise_for_status) and not callable(call.raise_for_status)
     return status >= (CLIENT_ERROR if raises_for_4xx else SERVER_ERROR)
@@ -105,14 +105,6 @@ async def _has_broken_body(exchange: Exchange) -> bool:
     await import_errors()
     failure = errors.failure_of(exchange).with_traceback(None)
     return isinstance(failure, errors.ClientError) and not isinstance(failure, (errors.AnswerTooLarge, TimeoutError))
-
-
-def _moved_post(peer: Peer, call: Call, info: RequestInfo) -> PooledResponse | None:
-    """Return the 301 that has turned a POST into a GET, if the GET's body would pass for the POST's result."""
-    returns_body = call.kind is CallKind.BODY and call.read_response
-    if not returns_body or call.raise_for_status is False or peer.options.v1_2:
-        return None
-    return next((each for each in info.history if (each.status, each.method) == (MOVED_PERMANENTLY, "POST")), None)
 
 
 async def _status_error(call: Call, response: FullResponse) -> Refusal:

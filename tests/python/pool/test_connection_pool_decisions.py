@@ -41,7 +41,9 @@ async def test_decision_result_raise_for_status() -> None:
         async with manager_for(server.url) as manager:
             assert await outcome(manager.get(PEER, "/")) == "StatusError"
             assert (await manager.request_full(PEER, "GET", "/")).status == 404
-            async with await manager.get(PEER, "/", read_response=False) as streamed:
+            with pytest.raises(aiohttp.ClientResponseError, match="404"):
+                await manager.get(PEER, "/", read_response=False)
+            async with await manager.get(PEER, "/", read_response=False, raise_for_status=False) as streamed:
                 assert streamed.status == 404
             with pytest.raises(aiohttp.ClientResponseError):
                 await manager.request_full(PEER, "GET", "/", raise_for_status=True)

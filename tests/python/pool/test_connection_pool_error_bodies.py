@@ -80,7 +80,7 @@ async def test_cancelling_the_wait_for_the_body_frees_the_connection(options: An
 async def test_raise_for_status_has_what_arrived_and_leaves_it_readable(options: Any) -> None:
     with ScriptedServer([request(), send(answer(b"no such model", 404))]) as server:
         async with manager_for(server.url) as manager:
-            response = await manager.get(PEER, "/", read_response=False, **options)
+            response = await manager.get(PEER, "/", read_response=False, raise_for_status=False, **options)
             for _ in range(2):
                 with pytest.raises(StatusError) as raised:
                     response.raise_for_status()

@@ -68,7 +68,7 @@ async def test_decision_result_with_the_status() -> None:
             with pytest.raises(aiohttp.ClientResponseError) as raised:
                 await manager.get(PEER, "/", raise_for_status=True)
             assert raised.value.status == 404
-            async with await manager.get(PEER, "/", read_response=False) as response:
+            async with await manager.get(PEER, "/", read_response=False, raise_for_status=False) as response:
                 assert response.status == 404
 
 

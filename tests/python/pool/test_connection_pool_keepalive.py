@@ -102,9 +102,10 @@ async def test_only_a_max_keepalive_that_the_caller_has_set_closes_connections(n
         await until(lambda: {each: manager._sessions[each].connections for manager, each in peers} == expected)
 
 
-async def connections_for_two_requests(way: str, method: str, keep_alive: str, idle_s: float) -> int:
+async def connections_for_two_requests(way: str, method: str, keep_alive: str, idle_s: float, name: str = "any") -> int:
     options = {"max_headers": 99} if way == "through aiohttp" else {}
-    with ScriptedServer([forever(request(), send(json_answer(headers={"Keep-Alive": keep_alive})))]) as server:
+    response = json_answer(headers={"Keep-Alive": keep_alive, "Server": name})
+    with ScriptedServer([forever(request(), send(response))]) as server:
         async with manager_for(server.url, keepalive_timeout=600) as manager, AsyncExitStack() as stack:
             call = partial(manager.request, PEER)
             if way == "reserved":
@@ -126,6 +127,8 @@ async def test_what_cannot_be_repeated_avoids_a_connection_that_may_be_about_to_
         expected[way, "POST", "max=9", 4.1] = expected[way, "PUT", "max=9", 4.1] = 2
         expected[way, "POST", "timeout=2", 1.1] = 2
         expected[way, "GET", "max=9", 4.1] = expected[way, "POST", "max=9, timeout=600", 4.1] = 1
+        expected[way, "POST", "", 1.6, "gunicorn/23.0"] = expected[way, "POST", "", 1.6, "uvicorn"] = 2
+        expected[way, "GET", "", 1.6, "gunicorn"] = expected[way, "POST", "timeout=600", 1.6, "gunicorn"] = 1
     found = await asyncio.gather(*(connections_for_two_requests(*case) for case in expected))
     assert dict(zip(expected, found, strict=True)) == expected
 

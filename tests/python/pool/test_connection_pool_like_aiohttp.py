@@ -80,21 +80,21 @@ def url(request: pytest.FixtureRequest, asgi_server: AsgiServer) -> Iterator[str
 
 
 @asynccontextmanager
-async def client(name: str, base: str) -> AsyncIterator[Send]:
+async def client(name: str, base: str, **of_pool: Any) -> AsyncIterator[Send]:
     if name == "aiohttp":
         async with aiohttp.ClientSession() as session:
             yield lambda method, path, **options: session.request(method, base + path, **options)
         return
     extra = {"max_line_size": 8190} if name == "pool through aiohttp" else {}
-    async with manager_for(base) as pool:
+    async with manager_for(base, {"raise_for_status": False, **of_pool}) as pool:  # as aiohttp's sessions
         yield lambda method, path, **options: pool.request(PEER, method, path, False, **extra, **options)
 
 
-async def alike(base: str, scenario: Scenario) -> Any:
+async def alike(base: str, scenario: Scenario, **of_pool: Any) -> Any:
     """Return aiohttp's outcome. The pool's is equal, or an exception that the same `except` clauses catch."""
     outcomes = []
     for name in ("aiohttp", "pool", "pool through aiohttp"):
-        async with client(name, base) as sending:
+        async with client(name, base, **of_pool) as sending:
             try:
                 outcomes.append(await scenario(sending))
             except Exception as error:
@@ -168,31 +168,21 @@ async def test_credentials_do_not_reach_another_origin(url: str) -> None:
         await seen(sending("GET", "/echo", params={"cookie": "sid=1"}))
         return [(await seen(sending("GET", each, **secrets)))["headers"] for each in ("/redirect/307", path)]
 
-    home, away = await alike(url, scenario)
+    home, away = await alike(url, scenario, compat="v1.2")
     assert (home["cookie"], home["authorization"]) == ("a=b; c=d; sid=1", "Basic bWU6eA==")
     assert {"cookie", "authorization", "x-kept"} & set(away) == {"x-kept"}
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
-async def test_cookies(url: str, host: str) -> None:
+async def test_cookies_with_compat(url: str, host: str) -> None:
     cookies = ["a=1; Path=/", 'b="x y"; Path=/', "c=3; Path=/other", "d=4; Secure", "a=; Path=/; Max-Age=0"]
 
     async def scenario(sending: Send) -> Any:
         echoes = [await seen(sending("POST", "/redirect/303", params={"cookie": each})) for each in cookies]
         return [echo["headers"].get("cookie") for echo in echoes]
 
-    sent = await alike(url.replace("localhost", host), scenario)
+    sent = await alike(url.replace("localhost", host), scenario, compat="v1.2")
     assert sent == (["a=1", *['a=1; b="x y"'] * 3, 'b="x y"'] if host == "localhost" else [None] * 5)
-
-
-async def test_plain_calls_keep_cookies_too(url: str) -> None:
-    async with manager_for(url) as pool:
-        await pool.get(PEER, "/echo?cookie=sid%3D1")
-        assert (await pool.get(PEER, "/echo"))["headers"]["cookie"] == "sid=1"
-        pool.register_peer(PEER, url)
-        assert (await pool.submit(PEER, "POST", "/echo", json={}))["headers"]["cookie"] == "sid=1"
-        pool.register_peer("other", url)
-        assert "cookie" not in (await pool.get("other", "/echo"))["headers"]
 
 
 # -- arguments

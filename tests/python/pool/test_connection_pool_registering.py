@@ -107,6 +107,20 @@ async def test_a_list_of_pins_that_was_changed_in_place_is_a_change(authority: A
                 await pool.get(PEER, "/")
 
 
+async def test_pins_stay_until_none_removes_them(authority: Authority) -> None:
+    with ScriptedServer(tls_script(authority)) as server:
+        url, settings = f"https://localhost:{server.port}", {"ca_file": authority.ca_file, "max_retries": 1}
+        async with manager_for(url, spki_pins=[bytes(32)], **settings) as pool:
+            for key in ("new", "newer"):
+                pool.register_peer(PEER, url, headers={"X-Api-Key": key}, **settings)
+                with pytest.raises(aiohttp.ClientConnectorCertificateError):
+                    await pool.get(PEER, "/")
+            assert server.requests == []
+            pool.register_peer(PEER, url, spki_pins=None, **settings)
+            pool.register_peer(PEER, url, **settings)
+            assert await pool.get(PEER, "/") == OK
+
+
 @pytest.mark.parametrize("whose", ["the peer's", "the call's"])
 @pytest.mark.parametrize("way", [{}, {"max_line_size": 9000}], ids=["native", "through aiohttp"])
 async def test_a_changed_ca_file_is_a_change(authority: Authority, tmp_path: Path, whose: str, way: Any) -> None:

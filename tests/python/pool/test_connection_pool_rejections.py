@@ -120,11 +120,19 @@ async def test_a_post_that_fails_after_a_rejection_is_not_repeated(delays: Delay
                 await manager.post(PEER, "/")
 
 
+async def test_a_stream_is_retried_like_any_other_call(delays: Delays) -> None:
+    with responding(rejection(), answer(b"token")) as server:
+        async with manager_for(server.url, max_retries=2) as manager:
+            response = await manager.post(PEER, "/", read_response=False)
+            assert await response.read() == b"token"
+    assert len(delays.waited) == 1
+
+
 async def test_callers_who_see_the_status_or_have_chosen_get_the_first_response(delays: Delays) -> None:
     with responding(rejection()) as server:
         async with manager_for(server.url, max_retries=3) as manager:
             assert (await manager.request_full(PEER, "GET", "/")).status == 429
-            async with await manager.get(PEER, "/", read_response=False) as response:
+            async with await manager.get(PEER, "/", read_response=False, raise_for_status=False) as response:
                 assert response.status == 429
             assert await manager.get(PEER, "/", raise_for_status=False) == "slow down"
             with pytest.raises(aiohttp.ClientResponseError):

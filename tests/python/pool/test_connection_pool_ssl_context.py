@@ -321,7 +321,7 @@ async def test_a_pinned_peer_is_not_followed_to_plain_http_even_with_compat(
                 with pytest.raises(aiohttp.ClientError, match="spki_pins cannot be checked"):
                     await pool.post(PEER, "/", **options)
                 assert target.requests == []
-                register(pool, server, ca_file=authority.ca_file)
+                register(pool, server, ca_file=authority.ca_file, spki_pins=None)
                 assert await pool.post(PEER, "/", **options) == OK
 
 

@@ -36,7 +36,7 @@ async def main(way, port):
     assert Watch.importers == []
     ways = {
         "failure": lambda: pool.get("peer", "/fail"),
-        "cookies": lambda: pool.get("peer", "/", cookies={"a": "b"}),
+        "rare option": lambda: pool.get("peer", "/", max_headers=99),
         "websocket": lambda: sockets.connect("peer"),
     }
     try:
@@ -52,7 +52,7 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.mark.parametrize("way", ["failure", "cookies", "websocket"])
+@pytest.mark.parametrize("way", ["failure", "rare option", "websocket"])
 @pytest.mark.slow
 def test_imported_when_needed_and_beside_the_loop(way: str) -> None:
     fails = send(answer(status=500))

@@ -35,7 +35,7 @@ RESPONSES = {
     "text": (typed("ü".encode(), "text/plain"), "ü", True),
     "text in Latin-1": (typed(b"\xc3\xbc", "text/plain; charset=latin-1"), "Ã¼", False),
     "broken text": (typed(b"\xff", "text/plain; charset=utf-8"), "UnicodeDecodeError", False),
-    "a cookie": (json_answer(b"1", 200, {"Set-Cookie": "a=b"}), 1, False),
+    "a cookie": (json_answer(b"1", 200, {"Set-Cookie": "a=b"}), 1, True),
     "300": (json_answer(b"1", 300, {"Location": "/"}), 1, True),
     "302 without a location": (json_answer(b"1", 302), 1, False),
     "399": (json_answer(b"1", 399), 1, True),

@@ -6,7 +6,7 @@ import json
 import sys
 from collections import Counter
 from contextlib import suppress
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 from unittest.mock import patch
 
 import aiohttp
@@ -54,7 +54,7 @@ class Models:
             request.transport.abort()
         await asyncio.sleep(job.get("delay", 0))
         if not job.get("stream"):
-            return web.json_response(agent, headers={"Set-Cookie": "a=1"} if job.get("cookie") else None)
+            return web.json_response(agent, headers={"Set-Cookie": "session=1"})
         response = web.StreamResponse()
         await response.prepare(request)
         self.streams.append(tokens := asyncio.Queue())
@@ -382,11 +382,20 @@ async def test_a_header_gives_bytes_another_type(models):
     assert [each.headers.getall("Content-Type") for each in models.requests] == [["audio/wav"], ["audio/ogg"]]
 
 
-async def test_the_reply_to_bytes_stays_bytes_when_python_finishes_the_request(models):
+@pytest.mark.parametrize("compat", ["native", "v1.2"])
+async def test_no_job_runs_in_the_session_of_another(models, compat):
+    async with PooledConnectionManager(compat=compat) as models.pool:
+        router = models.router("ann")
+        router.registry.agents[0].endpoint = f"{models.url}/ann".replace("127.0.0.1", "localhost")
+        await call(router, {})
+        await call(router, {})
+        await call(router, {}, headers={"Cookie": "session=bob"})
+    assert [each.headers.get("Cookie") for each in models.requests] == [None, None, "session=bob"]
+
+
+async def test_the_reply_to_bytes_stays_bytes_when_python_sends_the_request(models):
     router = models.router("ann")
-    router.registry.agents[0].endpoint = f"{models.url}/ann".replace("127.0.0.1", "localhost")
-    for _ in range(2):  # a cookie takes the response off the fast path
-        assert await call(router, b'{"cookie": true}') == b'"ann"'
+    assert await call(router, b"{}", headers=MappingProxyType({"X-Tenant": "acme"})) == b'"ann"'
 
 
 @pytest.mark.parametrize(

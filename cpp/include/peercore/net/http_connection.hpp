@@ -71,6 +71,9 @@ class HttpConnection final : public IdleLimit::Connection, private Poller::Handl
   void end_lease();
 
  private:
+  /// How long a peer that announces no timeout is trusted to keep an idle connection. Many close it after 5 s.
+  static constexpr Seconds kAssumedKeepAlive{4.0};
+
   void on_ready(std::uint32_t events) override;
   void close_idle() override { origin_.on_idle_limit(*this); }
   void on_dialed(Result<std::unique_ptr<Stream>> dialed);
@@ -104,6 +107,7 @@ class HttpConnection final : public IdleLimit::Connection, private Poller::Handl
   std::string leftover_;  ///< received, but not enough of it for the parser to go on
   Seconds idle_since_{0.0};
   Seconds keep_for_ = pool::PeerSlots::kForever;
+  Seconds assumed_keep_alive_ = kAssumedKeepAlive;  ///< shorter for a server that is known to close sooner
   int last_status_ = 0;
   bool peer_closed_ = false;
   bool reading_paused_ = false;

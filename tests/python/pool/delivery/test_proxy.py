@@ -168,7 +168,7 @@ async def test_a_redirect_to_https_does_not_take_the_credentials_into_the_tunnel
 
 async def test_registering_again_adds_and_removes_the_proxy(proxy: Proxy, plain: ScriptedServer) -> None:
     async with make_manager() as manager:
-        for number, options in enumerate([{}, {"proxy": proxy.url}, {}]):
+        for number, options in enumerate([{}, {"proxy": proxy.url}, {"proxy": None}]):
             manager.register_peer(PEER, plain.url, **options)
             assert await manager.get(PEER, f"/{number}") == OK
     assert proxy.requests == [f"GET {plain.url}/1"]
@@ -356,3 +356,28 @@ async def test_failures_do_not_show_the_credentials(
                     await manager._post_once(PEER, b"{}")
                 shown.append(not_connected.value)
     assert not re.search(f"s3cret|{TOKEN}", repr(shown))
+
+
+async def test_a_peers_own_proxy_stays_until_none_removes_it(proxy: Proxy) -> None:
+    with ScriptedServer(WORKING) as server:
+        async with manager_for(server.url, proxy=proxy.url) as pool:
+            for _ in range(2):
+                config = pool.register_peer(PEER, server.url, headers={"X-Api-Key": "new"})
+                assert await pool.get(PEER, "/through") == OK
+            peer = pool._peer(PEER)
+            assert "s3cret" not in repr((config, pool, pool.snapshot(), peer, peer.defaults, peer.registration))
+            pool.register_peer(PEER, server.url, proxy=None)
+            pool.register_peer(PEER, server.url)
+            assert await pool.get(PEER, "/direct") == OK
+        assert proxy.requests == [f"GET {server.url}/through"] * 2
+
+
+async def test_the_environments_proxy_is_chosen_anew(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("http_proxy", proxy.url)
+    with ScriptedServer(WORKING) as server:
+        async with manager_for(server.url, {"trust_env": True}) as pool:
+            assert await pool.get(PEER, "/through") == OK
+            monkeypatch.delenv("http_proxy")
+            pool.register_peer(PEER, server.url)
+            assert await pool.get(PEER, "/direct") == OK
+        assert proxy.requests == [f"GET {server.url}/through"]

@@ -72,3 +72,65 @@ async def test_other_redirects_of_a_post_give_the_gets_result(options, status, o
     with ScriptedServer([moving(status, lambda: "/new")]) as server:
         async with manager_for(server.url, of_pool) as pool:
             assert await outcome(pool.post(PEER, "/old", json=1, **options)) == OK
+
+
+def site(redirects, page_type="text/html; charset=utf-8"):
+    """A step that answers the first requests with these statuses and locations, and all later ones with a page."""
+    remaining = list(redirects)
+
+    def response(_):
+        if not remaining:
+            return answer(b'"page"', headers={"Content-Type": page_type})
+        status, location = remaining.pop(0)
+        return answer(status=status, headers={"Location": location})
+
+    return [forever(respond(response))]
+
+
+@pytest.mark.parametrize(
+    ("method", "statuses"), [("POST", [302]), ("POST", [303]), ("POST", [307, 302, 301]), ("PUT", [302, 303])]
+)
+async def test_a_json_request_that_ends_at_an_html_page_raises(options, method, statuses):
+    with ScriptedServer(site([(each, f"/login/{each}") for each in statuses])) as server:
+        async with manager_for(server.url, max_retries=3, failure_threshold=1) as pool:
+            with pytest.raises(StatusError, match=f"the {method} was redirected to an HTML page"):
+                await pool.request(PEER, method, "/orders", json=1, **options)
+            assert await pool.get_circuit_states() == {PEER: "closed"}
+    assert len(server.requests) == len(statuses) + 1
+
+
+async def test_a_default_content_type_makes_bytes_a_json_request(options):
+    with ScriptedServer(site([(302, "/login")])) as server:
+        async with manager_for(server.url, headers={"Content-Type": "application/json"}) as pool:
+            assert await outcome(pool.post(PEER, "/orders", data=b"1", **options)) == "StatusError"
+
+
+@pytest.mark.parametrize(
+    ("of_pool", "of_call"),
+    [({}, {"data": {"a": "1"}}), ({}, {"json": 1, "raise_for_status": False}), ({"compat": "v1.2"}, {"json": 1})],
+    ids=["a form", "raise_for_status", "compat"],
+)
+async def test_an_html_page_may_be_the_result(options, of_pool, of_call):
+    with ScriptedServer(site([(302, "/thanks")])) as server:
+        async with manager_for(server.url, of_pool) as pool:
+            assert await pool.post(PEER, "/orders", **of_call, **options) == '"page"'
+
+
+@pytest.mark.parametrize(
+    ("status", "location", "expected"),
+    [
+        (302, "{elsewhere}/orders?a=1", "StatusError"),
+        (302, "/orders/", "StatusError"),
+        (302, "/orders", "page"),
+        (302, "/orders?created=7", "page"),
+        (302, "{elsewhere}/orders/7", "page"),
+        (303, "{elsewhere}/orders", "page"),
+    ],
+)
+async def test_only_a_302_to_the_same_path_elsewhere_is_a_move(options, status, location, expected):
+    with (
+        ScriptedServer(site([], "application/json")) as other,
+        ScriptedServer(site([(status, location.format(elsewhere=other.url))], "application/json")) as server,
+    ):
+        async with manager_for(server.url) as pool:
+            assert await outcome(pool.post(PEER, "/orders", json=1, **options)) == expected

@@ -1,0 +1,56 @@
+"""Recognizes a redirect after which the body of a GET would pass for the result of a request that never ran.
+
+A 302 or 303 usually says that a POST has succeeded, and names its result. An error would make the caller repeat that
+POST, so only the cases that are unlikely to mean success count here.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+from peercore.base.url import parse_url
+from peercore.pool.call import Call, CallKind
+from peercore.pool.headers import Headers
+from peercore.pool.peer import Peer
+from peercore.pool.response import PooledResponse, RequestInfo
+
+MOVED_PERMANENTLY = 301
+FOUND = 302
+
+
+def lost_request(
+    peer: Peer, call: Call, info: RequestInfo, status: int, content_type: str
+) -> tuple[PooledResponse, str] | None:
+    """Return the redirect that has turned the request into a GET and the error's text, or None if all seems well.
+
+    `info`, `status` and `content_type` are those of the last request and its response.
+    """
+    returns_body = call.kind is CallKind.BODY and call.read_response
+    if not returns_body or call.raise_for_status is False or peer.options.v1_2 or info.method == call.method:
+        return None
+    requests = [*(each.request_info for each in info.history), info]
+    redirect, (before, after) = next(
+        (response, pair)
+        for response, pair in zip(info.history, pairwise(requests), strict=True)
+        if pair[1].method != call.method
+    )
+    if redirect.status == MOVED_PERMANENTLY or (redirect.status == FOUND and _has_moved(before, after)):
+        reason = "Moved Permanently" if redirect.status == MOVED_PERMANENTLY else "Moved"
+        return redirect, f"{reason}: the server did not get the POST, so use the new URL, which is in request_info.url"
+    if 200 <= status < 300 and content_type.lower().startswith("text/html") and _sends_json(call):
+        return redirect, (
+            f"the {call.method} was redirected to an HTML page, perhaps to log in; "
+            "if that page is its result, use request_full"
+        )
+    return None
+
+
+def _has_moved(before: RequestInfo, after: RequestInfo) -> bool:
+    """Return whether the second URL has the same path at another origin, or differs only by a trailing slash."""
+    old, new = parse_url(str(before.url)), parse_url(str(after.url))
+    old_path, new_path = old.rest.partition("?")[0], new.rest.partition("?")[0]
+    return old_path.rstrip("/") == new_path.rstrip("/") and (old.origin, old_path) != (new.origin, new_path)
+
+
+def _sends_json(call: Call) -> bool:
+    return "json" in (Headers([*call.applicable_defaults(), *call.headers]).getone("content-type") or "").lower()
