@@ -23,6 +23,8 @@ from peercore.ratelimit.clients import (
     client_id,
 )
 from peercore.ratelimit.config import RateLimitConfig
+from peercore.ratelimit.decorator_order import is_above_route
+from peercore.ratelimit.denial_log import logger
 from peercore.ratelimit.endpoint import default_burst
 from peercore.ratelimit.errors import RateLimitExceeded
 from peercore.ratelimit.keys import extended_key
@@ -95,7 +97,8 @@ def rate_limit(
         ``<client>:<function name>``. If a second function of the same name uses the limiter, its keys end in ``#2``.
     compat
         ``"v1.2"`` selects v1.2's behaviour for the options that you do not pass. A `burst_size` of 0 then selects the
-        default, and a synchronous function becomes a coroutine function.
+        default, a synchronous function becomes a coroutine function, and the wrong order of decorators only logs a
+        warning.
     store, name, on_store_error, store_timeout
         These options are passed to the function's own `TokenBucketRateLimiter`, so you cannot combine them with
         `limiter`. Functions with the same `name` and the same shared store use the same buckets, whose keys are
@@ -105,6 +108,8 @@ def rate_limit(
     ------
     TypeError, ValueError
         An argument has the wrong type, or is out of range.
+    TypeError
+        The decorator is above the route decorator, where it would have no effect.
     """
     v1_2 = check_compat(compat)
     if key_func is not None and not callable(key_func):
@@ -128,6 +133,11 @@ def rate_limit(
         if not callable(func):
             raise TypeError(f"rate_limit can only decorate functions, got {func!r}")
         function_name = getattr(func, "__name__", type(func).__name__)
+        if is_above_route(func):
+            problem = f"the rate limit on {function_name} has no effect: move its decorator below the route decorator"
+            if not v1_2:
+                raise TypeError(problem)
+            logger.warning("%s", problem)  # v1.2's own example has this order
         own = limiter
         if own is None:
             own = TokenBucketRateLimiter(
