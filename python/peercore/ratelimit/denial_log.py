@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import logging
-import re
 import time
 from collections.abc import Callable
 
@@ -15,10 +14,6 @@ from peercore.ratelimit.clients import leading_address
 logger = get_logger("services.rate_limiter")
 
 _MAX_SHOWN = 200
-_MAX_CLEAR_LENGTH = 20
-"""Most user names are at most this long, and most API keys are longer."""
-_SHORT_PATH = re.compile(rf"[^A-Za-z/]{{0,{_MAX_CLEAR_LENGTH}}}(/[^/]{{0,{_MAX_CLEAR_LENGTH}}})+")
-"""What may follow an address in the log: a port or separator, and a path without a long segment."""
 _DIGEST_LENGTH = 16
 
 
@@ -32,18 +27,17 @@ def printable(text: object, limit: int = _MAX_SHOWN) -> str:
     return shown if len(full) <= limit else f"{shown}... ({len(full)} characters)"
 
 
-def _digest_if_secret(identity: object) -> str | None:
-    """Return a digest of a `key_func` result that may be a credential, or None if the result can be logged.
+def _masked(identity: object) -> str:
+    """Return a digest of a `key_func` result, since no length or shape tells a name from a credential.
 
-    An IP address at its start stays readable, before the digest.
+    An IP address at its start stays readable, and needs no digest if nothing follows it.
     """
     if isinstance(identity, bytes):
         identity = identity.decode("latin-1")  # as Starlette decodes headers
     text = identity if isinstance(identity, str) else repr(identity)
     address = leading_address(text)
-    rest = text.removeprefix(address)
-    if len(rest) <= _MAX_CLEAR_LENGTH or (address and _SHORT_PATH.fullmatch(rest)):
-        return None
+    if address and address == text:
+        return address
     digest = hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()
     return f"{address} sha256:{digest[:_DIGEST_LENGTH]}".lstrip()
 
@@ -63,7 +57,7 @@ class DenialLog:
         """Log that the bucket `key` refused a request, or count it.
 
         If a `key_func` made the key, `identity` is its result and `path` is the path that was appended to it, if any.
-        An identity that may be a credential is logged as a digest.
+        The identity is logged as a digest, unless it is an IP address.
         """
         if not logger.isEnabledFor(logging.WARNING) or (suppressed := self._throttle.admit()) is None:
             return
@@ -74,7 +68,7 @@ class DenialLog:
                 self._period_s,
                 extra={"count": suppressed},
             )
-        if digest := _digest_if_secret(identity):
-            key = digest if path is None else f"{digest}:{path}"
+        if identity is not None:
+            key = _masked(identity) if path is None else f"{_masked(identity)}:{path}"
         client = printable(key)
         logger.warning("Rate limit exceeded for %s", client, extra={"client": client})

@@ -73,7 +73,7 @@ class RateLimitMiddleware:
         A synchronous or async function that takes a Starlette ``Request`` and returns the bucket's key. The function
         cannot read the request's body. If the path has a limit of its own, the path is appended to the key. The default
         key is ``<client>:<route>``; see `key_by`. A key of more than 512 characters is shortened with a digest. The log
-        shows only a digest of a result that has more than 20 characters, unless the result begins with an IP address.
+        shows only a digest of the function's result, apart from an IP address at its start.
     exclude_paths
         The paths and templates that are never limited. You may write them with or without the root path. The default is
         ``/health``, ``/docs`` and ``/openapi.json``.

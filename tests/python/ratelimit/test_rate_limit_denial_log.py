@@ -108,7 +108,9 @@ async def logged_client(caplog, identity, path="/"):
 @pytest.mark.parametrize(
     "identity",
     [
-        "k" * 21,
+        "",
+        "alice",
+        "k" * 20,
         "\udcff" * 21,
         pytest.param(API_KEY * 20, id="longer than a bucket key"),
         f"{API_KEY}:10.0.0.1",
@@ -118,42 +120,30 @@ async def logged_client(caplog, identity, path="/"):
         f"1234:{API_KEY}",
     ],
 )
-async def test_a_long_result_of_key_func_is_logged_as_a_digest(caplog, identity):
+async def test_a_result_of_key_func_is_logged_as_a_digest(caplog, identity):
     assert await logged_client(caplog, identity) == digest(identity)
 
 
 @pytest.mark.parametrize("address", ["192.0.2.1", "2001:db8::1", "[2001:db8::1]"])
-@pytest.mark.parametrize(
-    "rest", [f":{API_KEY}", f":/chat:{API_KEY}", ":wJalrXUtnFEMI/K7MDENG/bPxRfiCY", f":{'1234567890' * 4}:/chat"]
-)
+@pytest.mark.parametrize("rest", [f":{API_KEY}", ":short-key", ":/chat:short-key", ":/short/key", ":1234567890:/chat"])
 async def test_a_secret_after_an_address_is_logged_as_a_digest(caplog, address, rest):
     assert await logged_client(caplog, address + rest) == f"{address} {digest(address + rest)}"
 
 
-@pytest.mark.parametrize(("identity", "text"), [(API_KEY.encode(), API_KEY), ((1, API_KEY), f"(1, '{API_KEY}')")])
+@pytest.mark.parametrize(
+    ("identity", "text"), [(API_KEY.encode(), API_KEY), (4711, "4711"), ((1, API_KEY), f"(1, '{API_KEY}')")]
+)
 async def test_an_api_key_in_another_type_is_logged_as_a_digest(caplog, identity, text):
     assert await logged_client(caplog, identity) == digest(text)
 
 
-@pytest.mark.parametrize(
-    "identity",
-    [
-        "k" * 20,
-        "192.0.2.1:/providers/translate",
-        "192.0.2.1_providers_translate",
-        "2001:db8:1:2:3:4:5:abcd",
-        "2001:db8:1:2:3:4:5:6:add",
-        "2001:db8::/64:/providers",
-        "[2001:db8::1]:443/providers",
-        "::ffff:192.0.2.1:/providers",
-    ],
-)
-async def test_short_results_and_addresses_are_logged_in_clear(caplog, identity):
+@pytest.mark.parametrize("identity", ["192.0.2.1", "2001:db8:1:2:3:4:5:abcd", "[2001:db8::1]", "::ffff:192.0.2.1"])
+async def test_an_address_is_logged_in_clear(caplog, identity):
     assert await logged_client(caplog, identity) == identity
 
 
-@pytest.mark.parametrize(("identity", "shown"), [("alice", "alice"), (API_KEY, digest(API_KEY))])
-async def test_an_appended_path_stays_readable_and_does_not_count_towards_the_length(caplog, identity, shown):
+@pytest.mark.parametrize(("identity", "shown"), [("192.0.2.1", "192.0.2.1"), (API_KEY, digest(API_KEY))])
+async def test_an_appended_path_stays_readable(caplog, identity, shown):
     assert await logged_client(caplog, identity, "/chat/completions") == f"{shown}:/chat/completions"
 
 
