@@ -1,7 +1,7 @@
 """v1.2's `services.group_messaging`: groups within one process, whose messages your callback delivers.
 
-This module encrypts nothing, even for a group with ``is_encrypted``, because a v1.2 receiver could not decrypt it.
-`peercore.groups` has encrypted groups across nodes, with the same roles and rules.
+This module encrypts nothing, because a v1.2 receiver could not decrypt it. `peercore.groups` has encrypted groups
+across nodes, with the same roles and rules.
 """
 
 from __future__ import annotations
@@ -131,7 +131,19 @@ class GroupManager:
         initial_members: Iterable[str] | None = None,
         is_encrypted: bool = False,
     ) -> str:
-        """Create a group with `created_by` as its owner, and return its id."""
+        """Create a group with `created_by` as its owner, and return its id.
+
+        Raises
+        ------
+        ValueError
+            `is_encrypted` is set, and the process is not in compatibility mode. If your callback encrypts, set the
+            attribute ``is_encrypted`` of the group afterwards.
+        """
+        if is_encrypted and not check_compat(None):
+            raise ValueError(
+                "is_encrypted=True would send plaintext: use peercore.groups, or encrypt in your send_callback and set "
+                "is_encrypted on the group afterwards"
+            )
         now = datetime.now(UTC)
         members = {created_by: GroupMember(created_by, GroupRole.OWNER, now)}
         for member_id in initial_members or ():

@@ -35,6 +35,28 @@ async def test_a_role_change_keeps_the_member_and_its_place(team):
         await manager.add_member(group, "new", "boss")
 
 
+async def test_a_group_cannot_ask_for_encryption_that_it_would_not_get(monkeypatch):
+    manager = GroupManager()
+    with pytest.raises(ValueError, match="would send plaintext"):
+        await manager.create_group("board", "", "ann", is_encrypted=True)
+    assert await manager.list_groups() == []
+    monkeypatch.setattr("peercore.compat._process_has_v1_2", True)
+    group = await manager.create_group("board", "", "ann", is_encrypted=True)
+    assert (await manager.get_group(group)).is_encrypted
+
+
+async def test_a_callback_that_encrypts_can_rely_on_a_flag_that_is_set_afterwards(team):
+    manager, service, group = team
+    (await manager.get_group(group)).is_encrypted = True
+    flags = []
+
+    async def send(member, message):
+        flags.append((await manager.get_group(message["group_id"])).is_encrypted)
+
+    assert await service.send_message(group, "owner", "hello", send_callback=send)
+    assert set(flags) == {True}
+
+
 async def test_what_the_rules_forbid_is_false(team):
     manager, _, group = team
     for member, role, by in [
