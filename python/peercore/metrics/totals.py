@@ -1,7 +1,7 @@
 """Sums the reports of a program's worker processes, for `collector`.
 
-Prometheus counters must not decrease when a worker exits, so the last counts of exited workers stay in the sums. A
-forked worker starts with a copy of its parent's counters, which are subtracted so that they count only once.
+Prometheus counters must not decrease when a worker exits or unregisters a pool's peer, so its last counts stay in the
+sums. A forked worker starts with a copy of its parent's counters, which are subtracted so that they count only once.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ class Totals:
     def __init__(self) -> None:
         self._reports: dict[int, dict[int, Report]] = {}
         self._ended: dict[tuple[str, str], Report] = {}
+        self._unregistered: dict[tuple[str, str], Figures] = {}  # by pool, what workers had counted for former peers
         self._peer_limits: dict[tuple[str, str], PeerLimit] = {}
 
     def update(self, worker: int, reports: Mapping[int, Report]) -> None:
@@ -34,16 +35,39 @@ class Totals:
             kind = report["component"]
             figures = report["figures"]
             if figures:
-                figures = _combined(kind, figures, _counters(kind, report["inherited"]), _subtract)
+                inherited = {key: each for key, each in report["inherited"].items() if key in figures}
+                figures = _combined(kind, figures, _counters(kind, inherited), _subtract)
             elif number in before:
                 figures = _counters(kind, before[number]["figures"])
             now[number] = report | {"figures": figures}
+            if COMPONENTS[kind].by_peer and number in before:
+                self._keep_unregistered(before[number], figures)
         for number in before.keys() - now.keys():
             ended = before[number]
             counted = {"figures": _counters(ended["component"], ended["figures"]), "up": False, "reasons": []}
             _add_report(self._ended, ended | counted | {"status": HEALTHY})
         if now:
             self._reports[worker] = now
+        self._forget_unreported_peers()
+
+    def _keep_unregistered(self, before: Report, figures: Figures) -> None:
+        """Keep the counts that a pool has lost since `before`. It may have registered the peer again meanwhile."""
+        kind, _ = key = before["component"], before["name"]
+        lost = {}
+        for peer, counters in _counters(kind, before["figures"]).items():
+            now = figures.get(peer, {})
+            if fallen := {name: count for name, count in counters.items() if _has_fallen(count, now.get(name))}:
+                lost[peer] = fallen
+        if lost:
+            self._unregistered[key] = _combined(kind, self._unregistered.get(key, {}), lost, _add)
+
+    def _forget_unreported_peers(self) -> None:
+        """Forget the counts of peers that no worker has any more. Their series end, as in a single process."""
+        reports = [*self._ended.values(), *(each for worker in self._reports.values() for each in worker.values())]
+        for key, kept in self._unregistered.items():
+            pools = [each["figures"] for each in reports if (each["component"], each["name"]) == key]
+            for peer in set(kept).difference(*pools):
+                del kept[peer]
 
     def components(self) -> list[Report]:
         """Return one report for each kind and name: the worst status, every reason, the figures of all."""
@@ -51,6 +75,8 @@ class Totals:
         for worker, reports in self._reports.items():
             for report in reports.values():
                 _add_report(sums, report | {"reasons": [f"{each} (process {worker})" for each in report["reasons"]]})
+        for key, kept in self._unregistered.items():
+            sums[key] = sums[key] | {"figures": _combined(key[0], sums[key]["figures"], kept, _add)}
         return [self._with_peer_limit(report) for report in sums.values()]
 
     def _with_peer_limit(self, report: Report) -> Report:
@@ -93,6 +119,13 @@ def _counters(kind: str, figures: Figures) -> Figures:
         return {name: figure for name, figure in figures.items() if name in names}
 
     return {peer: kept(each) for peer, each in figures.items()} if COMPONENTS[kind].by_peer else kept(figures)
+
+
+def _has_fallen(before: Any, now: Any) -> bool:
+    """Return whether a counter, or one in a mapping of counters, is lower than before. None counts as 0."""
+    if isinstance(before, dict):
+        return any(_has_fallen(count, (now or {}).get(name)) for name, count in before.items())
+    return bool((now or 0) < before)
 
 
 def _combined(kind: str, left: Figures, right: Figures, operation: Callable[[Any, Any], Any]) -> Figures:
