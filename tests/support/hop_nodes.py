@@ -15,6 +15,7 @@ from unittest.mock import patch
 import pytest
 
 from peercore.multi_hop.options import HopOptions
+from peercore.multi_hop.transport import response_of
 from peercore.services.multi_hop_router import MultiHopRouter
 
 
@@ -47,9 +48,7 @@ class Wire:
         if not isinstance(node, MultiHopRouter):
             return "accepted" if await node.handle_incoming_message(self.owner, message) else "refused"
         (result,) = await node._receiver(over_link=False).receive([message])
-        if result in ("no_route", "queue_full"):
-            return "declined"
-        return "refused" if result in ("malformed", "loop", "ttl", "hops", "unauthenticated") else "accepted_ex"
+        return response_of(result)
 
     async def close(self) -> None:
         """Nothing is open."""

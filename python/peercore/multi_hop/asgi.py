@@ -27,7 +27,7 @@ OnMessage = Callable[[Any], "Awaitable[Any] | Any"]
 _STATUS = {"malformed": 400, "unauthenticated": 403, "queue_full": 429, "no_route": 409, "loop": 409, "hops": 409}
 """The status for each outcome that rejects a single message.
 
-All others get 200: the successes, and also "duplicate", "ttl" (expired), "no_handler" and "handler_error".
+All others get 200: the successes, and also "duplicate", "ttl" (expired), and those of a message that no handler took.
 """
 
 

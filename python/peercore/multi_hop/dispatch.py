@@ -32,6 +32,8 @@ class HopDispatcher:
         self._pid = os.getpid()
         self._timer: asyncio.TimerHandle | None = None
         self._tasks = TaskGroup()
+        self._lanes = TaskGroup()  # this and the next are the parts of `_tasks` that a stopping router waits for
+        self._handlers = TaskGroup()
         # The hops whose task was cancelled, each with whether `wake` has claimed its lane since.
         self._paused: dict[str, bool] = {}
 
@@ -71,7 +73,7 @@ class HopDispatcher:
             if hop in self._paused:
                 self._paused[hop] = True
             else:
-                self.spawn(self._run_lane(serve, hop))
+                self._lanes.keep(self.spawn(self._run_lane(serve, hop)))
         self._set_timer(loop)
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
@@ -80,7 +82,7 @@ class HopDispatcher:
         self._tasks.keep(task)
         return task
 
-    def spawn_eagerly(self, work: Callable[..., Awaitable[None]], *arguments: Any) -> asyncio.Task[None]:
+    def spawn_handler(self, work: Callable[..., Awaitable[None]], *arguments: Any) -> asyncio.Task[None]:
         """Spawn `work(*arguments)`, and run it at once until it first waits. The task may be done on return."""
 
         async def run() -> None:
@@ -93,7 +95,20 @@ class HopDispatcher:
             self._tasks.discard(task)
         else:
             self._tasks.keep(task)
+            self._handlers.keep(task)
         return task
+
+    def handler_tasks(self) -> set[asyncio.Task[Any]]:
+        """Return the running handlers that the caller can wait for."""
+        return self._awaitable(self._handlers)
+
+    def lane_tasks(self) -> set[asyncio.Task[Any]]:
+        """Return the tasks that are sending, and that the caller can wait for."""
+        return self._awaitable(self._lanes)
+
+    def _awaitable(self, tasks: TaskGroup) -> set[asyncio.Task[Any]]:
+        loop = asyncio.get_running_loop()
+        return {task for task in tasks.others() if task.get_loop() is loop and not task.done()}
 
     def owns(self, task: asyncio.Task[Any] | None) -> bool:
         """Whether a task is one of those that `stop` would end."""
@@ -144,7 +159,8 @@ class HopDispatcher:
     def _forget_lost_tasks(self) -> None:
         """Forget the tasks of a loop that has closed, or of this process's parent: they never end."""
         forked = self._pid != os.getpid()
-        self._tasks.difference_update([task for task in self._tasks if forked or task.get_loop().is_closed()])
+        for tasks in (self._tasks, self._lanes, self._handlers):
+            tasks.difference_update([task for task in tasks if forked or task.get_loop().is_closed()])
 
     async def stop(self) -> None:
         """End every task and wait for them."""

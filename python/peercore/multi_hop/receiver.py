@@ -16,6 +16,9 @@ from peercore.multi_hop.dispatch import HopDispatcher
 
 _HANDLER_GRACE_S = 1.0
 """How long the response to the sender waits for handlers. They go on after it."""
+_FAILED = ("no_handler", "handler_error")
+_UNHANDLED = "unhandled"
+"""The result for which the last hop fails a message. It takes those of `_FAILED` as accepted, also in 0.14.0."""
 
 
 @dataclass(frozen=True)
@@ -26,6 +29,7 @@ class HopReceiver:
     """
 
     entity_id: str
+    forwarding: _core.HopForwarding
     dispatcher: HopDispatcher
     relay_natively: Callable[[list[Any], bool], list[str]]
     """Takes messages and `over_link`. Returns their outcomes, with "" for each that Python has to see."""
@@ -55,6 +59,16 @@ class HopReceiver:
         async def process(index: int, data: Any) -> None:
             outcomes[index] = await self.process(_last_hop(data), data, self.over_link) or "malformed"
 
+        async def handle(index: int, data: Any) -> None:
+            try:
+                await process(index, data)
+            except asyncio.CancelledError:
+                outcomes[index] = "handler_error"
+                raise
+            finally:
+                if outcomes[index] in _FAILED and self._give_up(str(data.get("message_id"))):
+                    outcomes[index] = _UNHANDLED
+
         handlers = []
         try:
             remaining = {index: decode(messages[index]) for index, outcome in enumerate(outcomes) if not outcome}
@@ -63,7 +77,7 @@ class HopReceiver:
                     await process(index, data)
                     continue
                 outcomes[index] = "local"  # a handler that ends in time replaces this
-                if not (task := self.dispatcher.spawn_eagerly(process, index, data)).done():
+                if not (task := self.dispatcher.spawn_handler(handle, index, data)).done():
                     task.add_done_callback(self._after_handler)
                     handlers.append(task)
         finally:
@@ -71,6 +85,16 @@ class HopReceiver:
         if handlers:
             await asyncio.wait(handlers, timeout=_HANDLER_GRACE_S)
         return list(outcomes)
+
+    def _give_up(self, message_id: str) -> bool:
+        """Forget a message that no handler took, so that its replay is no duplicate.
+
+        Returns False if the message asks for a confirmation, because its original sender then resends it.
+        """
+        if _core.base_message_id(message_id) != message_id:
+            return False
+        self.forwarding.withdraw(message_id)
+        return True
 
     def _after_handler(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled():  # `stop` cancels the handlers

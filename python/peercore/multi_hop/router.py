@@ -10,7 +10,8 @@ new      neither sign below   wait          wait                                
 started  `_sender.transport`  are sent      are sent                                   `stop`
 stopped  `_stopped`           wait          wait in `queue`, or else are refused       `start`
 
-A router whose `_send_to_peer` is overridden needs no transport, and sends in every state.
+A router whose `_send_to_peer` is overridden needs no transport, and sends in every state. A stopped router refuses the
+messages that HTTP or a node brings for its handlers.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from peercore.base.native import native
 from peercore.multi_hop.asgi import HopApplication, OnMessage
 from peercore.multi_hop.backlog import Backlog
 from peercore.multi_hop.dispatch import HopDispatcher
+from peercore.multi_hop.drain import drain, warn_of_unsent
 from peercore.multi_hop.learning import RouteLearner
 from peercore.multi_hop.links import HopLinks, PrivateHops
 from peercore.multi_hop.options import HopKeywords, HopOptions
@@ -41,7 +43,14 @@ from peercore.multi_hop.signatures import Signatures
 from peercore.multi_hop.submitter import HopSubmitter
 from peercore.multi_hop.trace import HopTrace
 from peercore.multi_hop.transport import NO_RESPONSE, Endpoints, HopTransport
-from peercore.multi_hop.types import DeliveryConfirmation, QueuedMessage, RoutingEntry, SendOutcome, message_of
+from peercore.multi_hop.types import (
+    CONFIRMATION,
+    DeliveryConfirmation,
+    QueuedMessage,
+    RoutingEntry,
+    SendOutcome,
+    message_of,
+)
 from peercore.originals import Originals
 lazy from peercore.multi_hop.file import HopFile
 
@@ -50,8 +59,6 @@ logger = get_logger("services.multi_hop_router")
 Handler = Callable[[Dict[str, Any]], "Awaitable[Any] | Any"]  # noqa: UP006
 
 _MAX_TTL_S = 10**10  # keeps deadlines within the range of datetime
-_CONFIRMATION = "multi_hop_confirmation"
-"""`payload["type"]` of a confirmation. The destination sends it or, for a v1.2 destination, the last native node."""
 
 
 @monitored
@@ -200,10 +207,11 @@ class MultiHopRouter(_core.HopRouter):
         self._forwarding.max_queue_size = 0 if self._disk_full else self._max_queue_size
 
     async def stop(self) -> None:
-        """Stop sending, wait until the router's tasks have ended, and save the queue.
+        """Stop the router, and save its queue.
 
-        All pending confirmations become False. A message that you send afterwards waits in the queue until the next
-        `start`.
+        Running handlers and queued messages first get up to 5 s to finish, except for the messages that the option
+        `queue` holds. Handlers that are still running after that are cancelled, and all pending confirmations become
+        False. A message that you send afterwards waits in the queue until the next `start`.
         """
         self._stopped = True
         if self._dispatcher.owns(asyncio.current_task()):
@@ -227,6 +235,15 @@ class MultiHopRouter(_core.HopRouter):
         return self._start_stop_lock[1]
 
     async def _shut_down(self) -> None:
+        has_queue, has_file = self._backlog is not None, self._file is not None
+        try:
+            await drain(self._dispatcher, self._forwarding, has_queue=has_queue, has_file=has_file)
+        finally:  # the queue is saved even if the program's exit cancels the wait
+            await self._end_and_save()
+        if not has_queue and not has_file:
+            warn_of_unsent(self._forwarding)
+
+    async def _end_and_save(self) -> None:
         await self._dispatcher.stop()
         await self._sender.close()
         self._submitter.report_outcomes()
@@ -426,6 +443,7 @@ class MultiHopRouter(_core.HopRouter):
     def _receiver(self, *, over_link: bool) -> HopReceiver:
         return HopReceiver(
             self.entity_id,
+            self._forwarding,
             self._dispatcher,
             self._relay_natively,
             self._process_incoming,
@@ -479,11 +497,13 @@ class MultiHopRouter(_core.HopRouter):
         forwarding = self._forwarding
         payload = data.get("payload", {})
         kind = payload.get("type", "default")
-        if kind == _CONFIRMATION:
+        if kind == CONFIRMATION:
             forwarding.confirm(str(payload.get("message_id")), str(data["forward"].get("original_sender")))
             forwarding.handled(message_id, "confirmed")
             return "confirmed"
-        if self._handling >= max(self.max_queue_size, 1):
+        # The last hop retries what a stopped router refuses, which it could not once the handler had been cancelled.
+        is_too_late = self._stopped and self._dispatcher.owns(asyncio.current_task())
+        if is_too_late or self._handling >= max(self.max_queue_size, 1):
             forwarding.handled(message_id, "queue_full")
             return "queue_full"
         self._handling += 1

@@ -39,6 +39,7 @@ _SETTINGS: PeerKeywords = {
 _HEADERS = {"Content-Type": "application/json"}
 _OK = 200
 _ACCEPTED_OUTCOMES = frozenset({"queued", "local", "confirmed", "duplicate", "no_handler", "handler_error"})
+"""The last two are for messages that their original sender resends. Any other that no handler took is "unhandled"."""
 _RETRYABLE_OUTCOMES = frozenset({"no_route", "queue_full"})
 
 

@@ -19,6 +19,9 @@ from peercore import _core
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
+CONFIRMATION = "multi_hop_confirmation"
+"""`payload["type"]` of a confirmation. The destination sends it or, for a v1.2 destination, the last native node."""
+
 
 class MessageStatus(Enum):
     """Where a message is on its way."""

@@ -32,7 +32,7 @@ async def post(app: Any, content: Any, path: str = "/message") -> httpx.Response
     ("message", "status", "result"),
     [
         (forwarded(), 200, "queued"),
-        (forwarded(to="b"), 200, "no_handler"),
+        (forwarded(to="b"), 200, "unhandled"),
         (forwarded(to="nowhere"), 409, "no_route"),
         (forwarded(path=["b"]), 409, "loop"),
         (forwarded(None), 400, "malformed"),

@@ -157,7 +157,7 @@ async def test_what_has_gone_is_noted_in_few_commits(tmp_path: Path) -> None:
             self.running -= 1
 
     async with Counting(str(tmp_path / "hops.db")) as queue, Nodes() as nodes:
-        await nodes.add("b")
+        collector(await nodes.add("b"))
         a = await nodes.add("a", queue=queue)
         a.add_route("b", "b", 1, [], True)
         await asyncio.gather(*(a.send_message("b", {}) for _ in range(50)))

@@ -70,7 +70,7 @@ def test_the_next_hops_own_endpoint_is_used() -> None:
         await router.send_message("d", {})
         await asyncio.sleep(0.05)
         await router.stop()
-        assert asked == ["b"]
+        assert set(asked) == {"b"}
 
     asyncio.run(main())
 

@@ -403,7 +403,7 @@ def test_what_has_gone_on_is_recorded_once_the_disk_has_room(
     async def main() -> None:
         monkeypatch.setattr("peercore.multi_hop.backlog._RETRY_S", 0.01)
         async with Full(str(tmp_path / "hops.db")) as queue, Nodes() as nodes:
-            await nodes.add("b")
+            collector(await nodes.add("b"), "note")
             a = await nodes.add("a", queue=queue)
             a.add_route("b", "b", 1, [], True)
             assert await a.send_message("b", {"type": "note"})
