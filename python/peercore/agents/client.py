@@ -150,7 +150,7 @@ class Client(Protocol):
                 callee = await self._await_hello(node_id, by_capability)
 
             number = next(self._numbers)
-            # Nobody reads the True, but 0.13.0 expects the trace context and the depth in the places after it.
+            # Nobody reads the True, but 0.14.0 expects the trace context and the depth in the places after it.
             payload = [callee.token, number, name, method, body, True]
             if trace or current_caller.get():
                 payload += trace or None, next_depth(), by_capability

@@ -103,8 +103,8 @@ async def test_a_shared_store_counts_once(meshes, queue_url):
 def test_a_job_that_runs_again_has_one_row_and_a_member_without_totals_counts_its_rows():
     failed = ["a", "Shown", "failed", "", 0, 1.0, None, 2.0, "KeyError"]
     running = ["a", "Shown", "running", "", 0, 1.0, 3.0, None, ""]
-    new = _parse_report([[failed, running], [], [], ["", 9, 0, [[*failed, "new"]]]], "new")
-    jobs, totals = _merge_jobs({"new": new, "old": _parse_report([[failed], [], []], "old")})
+    new = _parse_report([[failed, running], [], [], ["", 9, 0, [[*failed, "new"]]], False], "new")
+    jobs, totals = _merge_jobs({"new": new, "old": _parse_report([[failed], [], [], None, False], "old")})
     assert [(job["member"], job["status"]) for job in jobs] == [("old", "failed"), ("new", "running")]
     assert totals == {"total": 10, "failed": 1}
 
@@ -156,11 +156,11 @@ async def test_it_has_the_last_and_next_run_of_another_members_schedule(meshes):
 def test_a_row_may_have_impossible_times_or_later_columns_but_must_be_complete():
     row = ["id", "Shown", "done", "laptop", 0]
     rows = [[*row, None, None, None, None], [*row, math.nan, -1.0, 1e300, None, "later"]]
-    plain, odd = _parse_report([rows, [], []], "laptop").tables["jobs"]
+    plain, odd = _parse_report([rows, [], [], None, False], "laptop").tables["jobs"]
     assert plain == odd
     assert (plain["submitted_at"], plain["cause"]) == (None, None)
     with pytest.raises(ValueError, match="9 fields"):
-        _parse_report([[row], [], []], "laptop")
+        _parse_report([[row], [], [], None, False], "laptop")
 
 
 async def test_a_member_has_its_release_addresses_and_last_sighting(meshes):

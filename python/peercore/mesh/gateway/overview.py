@@ -203,13 +203,13 @@ def _recency(job: _Row) -> float:
 
 def _parse_report(response: Any, member: str) -> _Report:
     """Validate an untrusted response, and turn each row into a dict that also names its member. Raises ValueError."""
+    *listed, summary, is_failing = fields(response, list, list, list, (list, type(None)), bool)
     tables = {
         table: [row | {"member": member} for row in _parse_rows(rows, columns)]
-        for (table, columns), rows in zip(_COLUMNS.items(), fields(response, list, list, list), strict=True)
+        for (table, columns), rows in zip(_COLUMNS.items(), listed, strict=True)
     }
-    summary, is_failing = [*response[len(tables) :], None, None][:2]  # 0.13.0 does not send `is_failing`
     if summary is None:
-        return _Report(tables, None, is_failing is True)
+        return _Report(tables, None, is_failing)
     store_id, total, failed, failures = fields(summary, str, int, int, list)
     return _Report(tables, _Store(store_id, total, failed, _parse_rows(failures, _FAILURE_COLUMNS)), False)
 
