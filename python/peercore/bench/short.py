@@ -62,7 +62,7 @@ def show(report: Report, console: Console) -> None:
         if row.note and not row.ratio:
             notes.append(f"{bar.label}: {row.note}")
         elif row.name != bar.row:
-            notes.append(f"Measured with a different setup than the README's plot: {row.name}")
+            notes.append(f'This run measured "{row.name}", whereas the README shows "{bar.row}".')
     console.print(table)
     rounds = "QUICK RUN (imprecise)" if report.quick else f"Median of {report.sections[0].rounds} rounds"
     about = f"{rounds}. Python {report.environment['python']}, {report.environment['python_build']}."

@@ -86,10 +86,10 @@ async def call(job, capability, priority=5):
     return "done"
 
 async def serve():
-    await asyncio.gather(*(queue.enqueue("acme", "slow/acme", "slow", {}) for _ in range(40)))
+    await asyncio.gather(*(queue.enqueue("acme", "slow/acme", "job", {"kind": "slow"}) for _ in range(40)))
     while len(running) < 16:
         await asyncio.sleep(0.01)
-    await queue.enqueue("acme", "quick/acme", "quick", {})
+    await queue.enqueue("acme", "quick/acme", "job", {"kind": "quick"})
     await quick_ran.wait()
 
 router = type("Router", (), {"call": call})

@@ -11,6 +11,7 @@ import subprocess
 import sys
 from contextlib import ExitStack, closing
 
+import httpx
 import pytest
 from manual_examples import ROOT, files_of
 from waiting import SAFETY_S, until
@@ -46,6 +47,18 @@ def server_program():
     """Return `dispatcher.py` with the fragments of "Queue jobs" and "Stop gracefully"."""
     sections = PAGE.read_text().partition("## Queue jobs")[2]
     return "\n".join([FILES["dispatcher.py"].removesuffix(RUN_MAIN), *re.findall(r"```py\n(.*?)```", sections, re.S)])
+
+
+def gateway_program():
+    """Return `dispatcher.py` with the fragment of "Queue jobs" and the gateway, whose lifespan runs the worker."""
+    page = PAGE.read_text()
+    queueing, gateway = (
+        re.findall(r"```py\n(.*?)```", page.partition(heading)[2], re.S)[0]
+        for heading in ("## Queue jobs", "## Bytes and streams")
+    )
+    [with_worker] = re.findall(r"`(async with pool, .*?)`", page)
+    setup = FILES["dispatcher.py"].partition("async def main")[0]
+    return "\n".join([setup, queueing, gateway.replace("async with pool", with_worker)])
 
 
 def is_listening(port):
@@ -120,7 +133,7 @@ async def test_a_job_is_queued_until_the_agent_is_up_and_refused_jobs_wait(proce
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=lambda number: number.name)
 async def test_a_signal_lets_direct_and_queued_jobs_finish(number, processes, tmp_path):
     async with PersistentOfflineQueue(str(tmp_path / "data/jobs.db")) as queue:
-        await queue.enqueue("acme", "sum/acme", "sum", {"name": "queued"}, max_retries=1)
+        await queue.enqueue("acme", "sum/acme", "job", {"kind": "sum", "name": "queued"}, max_retries=1)
     await processes.start_agent(HOLDING_AGENT)
     dispatcher = await processes.start_dispatcher()
     direct = asyncio.create_task(processes.submit({"kind": "sum", "name": "direct"}))
@@ -133,4 +146,26 @@ async def test_a_signal_lets_direct_and_queued_jobs_finish(number, processes, tm
 
     assert await direct == {"done": "direct"}
     assert dispatcher.wait(SAFETY_S) == 0
+    assert processes.statuses() == ["delivered"]
+
+
+async def test_under_uvicorn_sigterm_lets_direct_and_queued_jobs_finish(processes, tmp_path):
+    async with PersistentOfflineQueue(str(tmp_path / "data/jobs.db")) as queue:
+        await queue.enqueue("acme", "sum/acme", "job", {"kind": "sum", "name": "queued"}, max_retries=1)
+    await processes.start_agent(HOLDING_AGENT.replace('@app.post("/run")', '@app.post("/{path:path}")'))
+    source = gateway_program().replace("8001", str(processes.agent_port)).replace('["sum"]', '["sum", "embed"]')
+    (tmp_path / "gateway.py").write_text(source)
+    gateway = processes.start("-m", "uvicorn", "gateway:app", "--port", "8000")
+    await until(lambda: is_listening(processes.dispatcher_port))
+    async with httpx.AsyncClient(trust_env=False, timeout=SAFETY_S) as client:
+        url = f"http://127.0.0.1:{processes.dispatcher_port}/v1/embeddings"
+        direct = asyncio.create_task(client.post(url, json={"name": "direct"}))
+        await until(lambda: len(list(tmp_path.glob("began-*"))) == 2)
+
+        gateway.terminate()
+        await until(lambda: not is_listening(processes.dispatcher_port))
+        (tmp_path / "finish").touch()
+
+        assert (await direct).json() == {"done": "direct"}
+    gateway.wait(SAFETY_S)
     assert processes.statuses() == ["delivered"]
