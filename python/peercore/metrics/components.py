@@ -567,7 +567,7 @@ COMPONENTS = {
             Metric("found_total", "Messages recovered from the queue at startup, or replayed.", "found"),
             Metric("delivered_total", "Messages delivered.", "delivered"),
             Metric("dead_total", "Messages rejected by their recipient.", "dead"),
-            Metric("expired_total", "Messages that expired before delivery.", "expired"),
+            Metric("expired_total", "Messages that expired, or that a full box deleted.", "expired"),
             Metric("purged_total", "Messages that an operator deleted.", "purged"),
             Metric("refused_total", "Requests rejected.", "refused", "reason"),
         ),

@@ -184,7 +184,7 @@ class _ResponseError(_Text):
 
 
 class StatusError(_ResponseError, base.ClientResponseError):
-    """The peer responded with a status of 400 or more, with a 301 to a POST, or with a 3xx to an `HttpPeerService`.
+    """The peer responded with 400 or more, with a redirect that loses a POST, or with a 3xx to `HttpPeerService`.
 
     Attributes
     ----------

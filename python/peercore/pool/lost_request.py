@@ -25,8 +25,8 @@ def lost_request(
 
     `info`, `status` and `content_type` are those of the last request and its response.
     """
-    returns_body = call.kind is CallKind.BODY and call.read_response
-    if not returns_body or call.raise_for_status is False or peer.options.v1_2 or info.method == call.method:
+    is_checked = call.kind is CallKind.BODY and call.raise_for_status is not False and not peer.options.v1_2
+    if not is_checked or info.method == call.method:
         return None
     requests = [*(each.request_info for each in info.history), info]
     redirect, (before, after) = next(

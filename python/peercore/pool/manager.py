@@ -226,8 +226,8 @@ class PooledConnectionManager(_core.HttpPool):
     def register_peer(self, peer_id: str, base_url: str, **kwargs: Unpack[PeerKeywords]) -> PeerConnectionPool:
         """Register a peer, or give a registered peer new settings. The call needs no running event loop.
 
-        Settings that you omit return to their defaults, apart from ``spki_pins`` and ``proxy``. Pass None to remove one
-        of these.
+        Settings that you omit return to their defaults, apart from ``spki_pins``, ``proxy``, and the ``unix_socket`` of
+        an unchanged URL. Pass None to remove one of these.
 
         A peer that is registered again keeps its statistics. It also keeps the state of its circuit breaker, unless the
         URL changes. With ``compat="v1.2"``, it keeps neither.
@@ -323,7 +323,7 @@ class PooledConnectionManager(_core.HttpPool):
             elif before is not None:
                 self._keepalive_given_for.discard(peer_id)
             if peer is not None:
-                tls, peer_defaults = peer.with_protections(kwargs, tls, peer_defaults)
+                tls, peer_defaults = peer.with_protections(config.base_url, kwargs, tls, peer_defaults)
                 peer.reconfigure(config, tls, keepalive_given, peer_defaults, self._trailing_slashes.get(peer_id, ""))
                 # An identical registration can be skipped next time, unless it reads mutable objects, files or the
                 # environment. With compat="v1.2" it is never skipped, because it resets the breaker and the metrics.

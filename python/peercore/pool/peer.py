@@ -282,17 +282,20 @@ class Peer:
         self.note_cookies()
 
     def with_protections(
-        self, given: Mapping[str, Any], tls: dict[str, Any], defaults: PeerDefaults
+        self, url: str, given: Mapping[str, Any], tls: dict[str, Any], defaults: PeerDefaults
     ) -> tuple[dict[str, Any], PeerDefaults]:
-        """Return new settings with the present pins and proxy, unless the keywords `given` to `register_peer` set them.
+        """Return new settings with the present pins and route, unless the keywords `given` to `register_peer` set them.
 
-        A call that only rotates a key must not send that key to an unchecked server, or past the proxy.
+        A call that only rotates a key must not send that key to an unchecked server, or by another route. A proxy
+        serves any URL, whereas a socket belongs to one.
         """
         if "spki_pins" not in given and (pins := self._tls.get("spki_pins")):
             tls = tls | {"spki_pins": pins}
-        proxy = self.defaults.proxy
-        if "proxy" not in given and not defaults.unix_socket and proxy is not None and not proxy.is_from_environment:
+        proxy, socket_path = self.defaults.proxy, self.defaults.unix_socket
+        if proxy is not None and not proxy.is_from_environment and "proxy" not in given and not defaults.unix_socket:
             defaults = defaults._replace(proxy=proxy)
+        if socket_path and url == self.config.base_url and "unix_socket" not in given and not given.get("proxy"):
+            defaults = defaults._replace(proxy=None, unix_socket=socket_path)
         return tls, defaults
 
     def note_registration(self, arguments: tuple[Any, ...] | None) -> None:

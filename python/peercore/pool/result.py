@@ -46,6 +46,7 @@ async def result_of(peer: Peer, call: Call, exchange: Exchange, info: RequestInf
     if call.kind is CallKind.SINGLE_POST and exchange.status:  # the status counts even if the body is broken
         return await _single_post_result(exchange, info)
     if info.history and (lost := lost_request(peer, call, info, exchange.status, exchange.content_type)) is not None:
+        exchange.cancel()  # a stream is still open
         redirect, text = lost
         return Refusal((await import_errors()).StatusError(redirect.status, text, redirect.headers, info))
     status = exchange.status

@@ -460,6 +460,19 @@ async def test_a_unix_socket_serves_only_its_own_origin_and_registration(
     await runner.cleanup()
 
 
+async def test_a_unix_socket_stays_with_its_url(tmp_path: Path) -> None:
+    with ScriptedServer([forever(request(), send(answer(b"over TCP")))]) as server:
+        async with manager_for(server.url, unix_socket=tmp_path / "s") as pool:
+            pool.register_peer(PEER, server.url, headers={"X-Api-Key": "new"}, max_retries=1)
+            with pytest.raises(aiohttp.ClientConnectorError):
+                await pool.get(PEER, "/")
+            pool.register_peer(PEER, server.url, unix_socket=None)
+            assert await pool.get(PEER, "/") == "over TCP"
+            pool.register_peer(PEER, "http://app.invalid", unix_socket=tmp_path / "s")
+            pool.register_peer(PEER, server.url)
+            assert await pool.get(PEER, "/") == "over TCP"
+
+
 async def test_a_unix_socket_that_is_not_there(pool: PooledConnectionManager) -> None:
     register(pool, "http://localhost", unix_socket="/nonexistent/peer.sock")
     with pytest.raises(aiohttp.ClientConnectorError, match=r"peer\.sock"):

@@ -99,6 +99,16 @@ async def test_a_json_request_that_ends_at_an_html_page_raises(options, method, 
     assert len(server.requests) == len(statuses) + 1
 
 
+async def test_a_stream_that_ends_at_an_html_page_raises_and_frees_its_connection(options):
+    endless = b"HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nContent-Length: 99\r\n\r\n<html>"
+    redirect = answer(status=302, headers={"Location": "/login"})
+    with ScriptedServer([forever(respond(lambda each: endless if each.method == "GET" else redirect))]) as server:
+        async with manager_for(server.url) as pool:
+            with pytest.raises(StatusError, match="HTML page"):
+                await pool.post(PEER, "/chat", json=1, read_response=False, **options)
+            assert pool.snapshot()[PEER]["connections"]["in_use"] == 0
+
+
 async def test_a_default_content_type_makes_bytes_a_json_request(options):
     with ScriptedServer(site([(302, "/login")])) as server:
         async with manager_for(server.url, headers={"Content-Type": "application/json"}) as pool:
