@@ -134,7 +134,7 @@ class Mesh(Participant):
         The seconds in which the value of `coupling` falls to half.
     tasks_url
         The URL of a PostgreSQL database that keeps the jobs instead of the state directory. Members with the same URL
-        share their jobs.
+        share their jobs. `start` raises ValueError if the state directory still has unfinished jobs.
     wake
         A Web Push subscription that was made for `push_key`, in the form that a browser returns. Hubs push to it when a
         message waits for this member.

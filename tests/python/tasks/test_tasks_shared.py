@@ -1,6 +1,8 @@
 """Jobs in PostgreSQL: their authors, owners that are gone, and rows that are lost."""
 
 import asyncio
+import sqlite3
+from contextlib import closing
 from unittest.mock import Mock, patch
 
 import pytest
@@ -8,7 +10,8 @@ from queue_servers import pgbouncer, sql
 from task_steps import Step
 from waiting import until
 
-from peercore.errors import TaskFailed
+from peercore import Mesh
+from peercore.errors import RetryLater, TaskFailed
 from peercore.mesh.tasks import authors, dispatcher, recovery, remote_worker, tasks
 from peercore.mesh.tasks.store import store
 from peercore.tasks import Task
@@ -255,3 +258,51 @@ async def test_a_get_that_overtakes_the_submit_follows_the_job_to_another_owner(
     await until(lambda: not owned_by(owner))
     await team.worker(cls=Refund)
     await until(lambda: [each.status for each in handles] == ["done", "done"])
+
+
+@pytest.mark.parametrize("remedy", ["finish", "abandon"])
+async def test_tasks_url_is_rejected_while_the_state_directory_has_work_left(tmp_path, queue_url, remedy):
+    class Remind(Task):
+        async def process(self):
+            return None
+
+        def success(self, result):
+            if self.id == "hooked" and is_down:
+                raise RetryLater(1000)
+
+    is_down = True
+    local = Mesh(tmp_path, create=True, listen=None)
+    local.tasks.serve(Remind)
+    async with local:
+        for job_id in ("settled", "repeated", "hooked"):
+            await (await local.tasks.submit(Remind(), id=job_id)).result()
+        for number in range(10):
+            await local.tasks.submit(Remind(), id=f"later-{number}", delay=1000)
+    with closing(sqlite3.connect(tmp_path / "jobs.db", autocommit=True)) as db:
+        db.execute("UPDATE peercore_jobs SET request = 'repeat' WHERE id = 'repeated'")
+
+    shared = Mesh(tmp_path, listen=None, tasks_url=queue_url)
+    with pytest.raises(ValueError, match="would never run with tasks_url") as rejection:
+        await shared.start()
+    assert ": 'repeated' (to be repeated), 'hooked' (its hook is due), 'later-0' (waiting), " in str(rejection.value)
+    assert "'later-7' (waiting) and 2 more." in str(rejection.value)
+
+    if remedy == "finish":
+        is_down = False
+        async with local:
+            for number in range(10):
+                await (await local.tasks.get(f"later-{number}")).cancel()
+            await (await local.tasks.get("repeated")).result()
+    else:
+        for path in tmp_path.glob("jobs.db*"):
+            path.unlink()
+    async with shared:
+        assert (tmp_path / "jobs.db").exists() is (remedy == "finish")
+
+
+async def test_a_damaged_local_store_does_not_keep_a_member_with_tasks_url_from_starting(tmp_path, queue_url, caplog):
+    mesh = Mesh(tmp_path, create=True, listen=None, tasks_url=queue_url)
+    async with mesh:
+        (tmp_path / "jobs.db").write_bytes(b"damaged" * 1000)
+    async with mesh:
+        assert "Cannot tell whether the state directory has unfinished jobs" in caplog.text

@@ -12,6 +12,7 @@ that several members share. One job passes through these files:
    over if the submitter stays away (takeover.py).
 
 schedule_table.py stores the state of periodic tasks, and key_table.py the order of the jobs that share a key.
+local_jobs.py rejects a switch to PostgreSQL that would strand the folder's jobs.
 docs/internals/formats/jobs.md defines the tables. The files use these terms:
 
 - owner: the member that schedules a job. Only the owner may update the job's state.

@@ -26,6 +26,7 @@ from peercore.base.log_throttle import LogThrottle
 from peercore.base.waiting import end_task
 from peercore.mesh.member_list import logger
 from peercore.mesh.tasks.store.archive import Archive
+from peercore.mesh.tasks.store.local_jobs import check_none_is_left
 from peercore.mesh.tasks.store.schedule_table import ScheduleRow, ScheduleTable
 from peercore.mesh.tasks.store.schema import MAX_ROWS
 from peercore.mesh.tasks.store.sqlite import Sqlite
@@ -119,8 +120,11 @@ class JobStore:
     async def open(self, mesh_id: bytes, peer_id: str, owner: Owner) -> None:
         """Hand the member's unsettled jobs to `owner`, now or as soon as they can be read.
 
-        Raises OSError only for PostgreSQL. A full disk must not keep a member from starting.
+        Raises only for PostgreSQL: OSError, or ValueError if the folder has jobs left. A full disk must not keep a
+        member from starting.
         """
+        if self.is_shared:
+            await check_none_is_left(self.folder, mesh_id, peer_id)
         self._table = JobTable(self._backend, mesh_id, peer_id)
         self._owner = owner
         self.scope = peer_id

@@ -223,6 +223,14 @@ class JobTable:
         rows = await self._select(columns, f"owner = ? AND {condition}", self.owner)
         return {job_id: size for _, job_id, size in sorted(rows)}  # ORDER BY would make SQLite read the whole table
 
+    async def own_pending(self) -> dict[str, str]:
+        """Return what each of this member's jobs has yet to do, in words, by id and in order of submission."""
+        state = """CASE WHEN request = 'repeat' THEN 'to be repeated'
+            WHEN status IN ('waiting', 'running') THEN status ELSE 'its hook is due' END"""
+        condition = "owner = ? AND (settled_at IS NULL OR request = 'repeat')"
+        rows = await self._select(f"number, id, {state}", condition, self.owner)
+        return {job_id: state for _, job_id, state in sorted(rows)}
+
     async def summaries(self, statuses: Sequence[str], limit: int) -> list[dict[str, Any]]:
         """Return the small columns of jobs in the order of `statuses`, and the newest first within each.
 
