@@ -26,6 +26,9 @@ from tests.python.queue.test_postgres_deployments import new_database, new_role
 
 SAMPLES = Path(__file__).parents[2] / "data/jobs"
 DAY = 86400
+DROP_ARCHIVE = "DROP TABLE peercore_failed_jobs"  # 0.14.0 created a store without it
+NO_CREATE = "REVOKE CREATE ON SCHEMA public FROM PUBLIC"
+GRANT_ROWS = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO {0}"
 
 
 @pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.integration)])
@@ -229,6 +232,33 @@ async def test_members_of_other_meshes_archive_what_they_prune(open_store, queue
 
 
 @pytest.mark.integration
+async def test_a_new_store_has_the_archive_for_a_role_without_create(open_store, postgres_server):
+    admin_url = new_database(postgres_server)
+    await open_store(admin_url)
+    _, url = new_role(admin_url, NO_CREATE, GRANT_ROWS)
+    store = await open_store(url)
+    await end(store, "bill")
+    await pass_days(store, 2)
+    assert await listed(store) == ["bill"]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("obstacle", [DROP_ARCHIVE, "REVOKE ALL ON peercore_failed_jobs FROM {0}"])
+async def test_a_role_that_cannot_archive_lets_another_go_first(open_store, postgres_server, obstacle):
+    admin_url = new_database(postgres_server)
+    admin = await open_store(admin_url)
+    _, url = new_role(admin_url, NO_CREATE, GRANT_ROWS, obstacle)
+    store = await open_store(url)
+    await end(store, "quote", status="done")
+    await end(store, "bill", after=["quote"])
+    await age(admin, 24.9 / 24)
+    await store._prune()
+    await admin._prune()
+    assert await store.get(["quote", "bill"]) == {}
+    assert set(await admin.archive.get(["quote", "bill"])) == {"quote", "bill"}
+
+
+@pytest.mark.integration
 async def test_a_role_without_create_still_prunes_and_is_told_what_to_run(open_store, postgres_server, caplog):
     async def fail_and_prune():
         await end(store, "bill")
@@ -239,13 +269,12 @@ async def test_a_role_without_create_still_prunes_and_is_told_what_to_run(open_s
 
     admin_url = new_database(postgres_server)
     admin = await open_store(admin_url)
-    grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO {0}"
-    role, url = new_role(admin_url, "REVOKE CREATE ON SCHEMA public FROM PUBLIC", grant)
+    role, url = new_role(admin_url, DROP_ARCHIVE, NO_CREATE, GRANT_ROWS)
     store = await open_store(url)
     assert await fail_and_prune() == []
     sql(admin_url, re.search("`(CREATE TABLE .*)`", caplog.text)[1])
     assert await fail_and_prune() == []
-    sql(admin_url, grant.format(role))
+    sql(admin_url, GRANT_ROWS.format(role))
     assert await fail_and_prune() == ["bill"]
 
 
@@ -254,6 +283,7 @@ async def test_a_role_without_create_still_prunes_and_is_told_what_to_run(open_s
 async def test_the_archive_is_not_added_to_a_publication(open_store, postgres_server, caplog, tables, kept):
     url = new_database(postgres_server)
     store = await open_store(url)
+    sql(url, DROP_ARCHIVE)
     sql(url, f"CREATE PUBLICATION reports FOR {tables}")
     await end(store, "bill")
     await age(store, 2)

@@ -5,14 +5,14 @@ import asyncio
 import pytest
 from queue_servers import new_role, sql
 
-from peercore.mesh.tasks.store import archive, key_table, schedule_table
+from peercore.mesh.tasks.store import key_table, schedule_table, schema
 from peercore.mesh.tasks.store.postgres import Postgres
 from tests.python.queue.test_postgres_deployments import new_database
 
 pytestmark = pytest.mark.integration
 
 LATER_TABLES = {
-    "peercore_failed_jobs": archive._CREATE,
+    "peercore_failed_jobs": schema.CREATE_ARCHIVE,
     "peercore_job_keys": key_table._CREATE,
     "peercore_schedules": schedule_table._CREATE,
 }
@@ -26,8 +26,9 @@ async def connect():
     backends = []
 
     async def connect(url):
+        """The first call creates the store, as a release that added the archive at first use did."""
         backends.append(backend := Postgres(url))
-        await backend.run(("SELECT 1", ()))
+        await backend.run(("DROP TABLE peercore_failed_jobs" if len(backends) == 1 else "SELECT 1", ()))
         return backend
 
     yield connect

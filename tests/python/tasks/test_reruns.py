@@ -142,11 +142,11 @@ async def test_latest_archives_no_job_that_has_an_archived_jobs_number(store, ca
 
 
 async def test_latest_needs_no_access_to_the_archive(store, capsys, caplog, monkeypatch):
-    async def deny(_):
-        raise PermissionError("permission denied for schema public")
+    async def deny(*_):
+        raise PermissionError("permission denied for table peercore_failed_jobs")
 
     await fail_schedule(store)
-    monkeypatch.setattr(Archive, "_create", deny)
+    monkeypatch.setattr(Archive, "_copy", deny)
     assert await selected(store, capsys, latest=True) == DIGESTS[-1:]
     assert "a later --latest may select an older failure" in caplog.text
 

@@ -20,23 +20,18 @@ from typing import Any, NamedTuple
 from peercore.base.atomic_file import DISK_FULL
 from peercore.base.log_throttle import LogThrottle
 from peercore.mesh.member_list import logger
-from peercore.mesh.tasks.store.schema import ARCHIVE, Statement, batches, marks
+from peercore.mesh.tasks.store.schema import ARCHIVE, CREATE_ARCHIVE, Statement, batches, marks
 from peercore.mesh.tasks.store.spec_files import IS_REFERENCE
 from peercore.mesh.tasks.store.table import SUMMARY, JobTable, Record, class_name
 
 KEEP_FAILED_S = 30 * 86400
 MAX_JOBS = 10_000
 MAX_BYTES = 256 * 2**20
+_HEAD_START_S = 3600
+"""How much later a role prunes if it may not archive, so that a member whose role may do so comes first."""
 _MAX_COPIES = 32
 _MAX_COPY_BYTES = 16 * 2**20
 
-_CREATE = (
-    f"CREATE TABLE IF NOT EXISTS {ARCHIVE} (mesh text, id text, number bigint NOT NULL, kept_from float8 NOT NULL, "
-    "size bigint NOT NULL, is_restored bool NOT NULL, is_reused bool NOT NULL, kind text NOT NULL, "
-    "owner text NOT NULL, batch bigint NOT NULL, submitted_at float8 NOT NULL, settled_at float8, "
-    "status text NOT NULL, attempt bigint NOT NULL, worker text, progress float8, inputs text, "
-    "state {blob} NOT NULL, outcome {blob}, extra {blob}, spec {blob} NOT NULL, PRIMARY KEY (id, mesh))"
-)
 _VERBATIM = "kind, owner, batch, submitted_at, status, attempt, worker, progress, state, outcome"
 """The columns that are copied unchanged in both directions."""
 _REPLACED = f"{_VERBATIM}, number, settled_at, extra, spec, size, is_restored, is_reused"
@@ -135,8 +130,8 @@ class Archive:
 
     # -- archiving
 
-    async def update(self, cutoff: float) -> None:
-        """Copy the failed jobs that were settled before `cutoff`, and delete old copies. Pruning may then follow.
+    async def update(self, cutoff: float) -> float:
+        """Copy the failed jobs that were settled before `cutoff`, and delete old copies. Return the cutoff for pruning.
 
         Like pruning, it covers every mesh in the database.
         """
@@ -145,7 +140,7 @@ class Archive:
             if not await self._backend.has_table(ARCHIVE):
                 # Any failure counts, so that a missing privilege is logged a day before it causes a loss.
                 if not await self._backend.run((_ANY_FAILURE, ())):
-                    return
+                    return cutoff
                 await self._create()
             expire = f"DELETE FROM {ARCHIVE} WHERE kept_from < {{cutoff}}", [KEEP_FAILED_S]
             if expired := await self._backend.run(expire, (_MARK_REUSED, ()), (_TO_COPY, [cutoff])):
@@ -155,6 +150,9 @@ class Archive:
             if not isinstance(error, PermissionError) and error.errno not in DISK_FULL:
                 raise
             self._warn("Failed jobs are deleted after a day, because they cannot be archived: %s", error)
+            if isinstance(error, PermissionError):
+                return cutoff - _HEAD_START_S
+        return cutoff
 
     async def note_rerun(self, job_id: str) -> None:
         """Copy a live job that has no inputs before it expires, so that `rerun_ids` finds it."""
@@ -166,7 +164,7 @@ class Archive:
             await self._backend.run((_MARK_RESTORED, (job_id, self._mesh)))
 
     async def _create(self) -> None:
-        await self._backend.create_table(ARCHIVE, _CREATE, unless_published=True)
+        await self._backend.create_table(ARCHIVE, CREATE_ARCHIVE, unless_published=True)
 
     async def _read_inputs(self, cutoff: float) -> dict[int, list[_Input]]:
         """Return the inputs of the expired failed jobs, by the numbers of those jobs."""

@@ -26,7 +26,7 @@ from peercore.base.extras import needs_extra
 from peercore.base.options import check_text
 from peercore.base.waiting import poll_until
 from peercore.mesh.member_list import logger
-from peercore.mesh.tasks.store.schema import ADD_EXTRA, TABLES, VERSION, Statement
+from peercore.mesh.tasks.store.schema import ADD_EXTRA, CREATE_ARCHIVE, TABLES, VERSION, Statement
 from peercore.postgres.grants import copy_grants
 from peercore.postgres.libpq import EXAMPLE, parse_url
 
@@ -153,7 +153,9 @@ class _MainSession(_JobSession):
             )
             if not await self.connection.fetchval(_translated(_HAS_TABLE), "peercore_job_store"):
                 first_row = f"INSERT INTO peercore_job_store VALUES ({VERSION}, '{randomness.token(16).hex()}')"
-                await self.connection.execute(_translated(";".join([*TABLES, *_SHARED_TABLES, first_row])))
+                # The archive too, since the role that needs it first may not create tables.
+                statements = [*TABLES, *_SHARED_TABLES, CREATE_ARCHIVE, first_row]
+                await self.connection.execute(_translated(";".join(statements)))
             return await self.connection.fetchval("SELECT max(version) FROM peercore_job_store")
 
     async def add_table(self, name: str, sql: str) -> None:

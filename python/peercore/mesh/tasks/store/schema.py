@@ -26,7 +26,14 @@ ADD_EXTRA = "ALTER TABLE peercore_jobs ADD COLUMN extra {blob}"
 """Adds a column that the tables of 0.7.0 lack. `VERSION` stays the same."""
 
 ARCHIVE = "peercore_failed_jobs"
-"""The table that archive.py creates. A store may lack it, whatever its `VERSION`."""
+"""The table of archive.py. A store may lack it, whatever its `VERSION`."""
+CREATE_ARCHIVE = (
+    f"CREATE TABLE IF NOT EXISTS {ARCHIVE} (mesh text, id text, number bigint NOT NULL, kept_from float8 NOT NULL, "
+    "size bigint NOT NULL, is_restored bool NOT NULL, is_reused bool NOT NULL, kind text NOT NULL, "
+    "owner text NOT NULL, batch bigint NOT NULL, submitted_at float8 NOT NULL, settled_at float8, "
+    "status text NOT NULL, attempt bigint NOT NULL, worker text, progress float8, inputs text, "
+    "state {blob} NOT NULL, outcome {blob}, extra {blob}, spec {blob} NOT NULL, PRIMARY KEY (id, mesh))"
+)
 
 MAX_ROWS = 256
 """The maximum number of rows in one statement."""

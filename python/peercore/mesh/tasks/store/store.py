@@ -575,7 +575,7 @@ class JobStore:
     async def _prune(self) -> None:
         cutoff = await self._table.cutoff()  # read once, so that no job expires between the two steps
         if not self.is_in_memory:  # the command line could not reach that archive
-            await self.archive.update(cutoff)
+            cutoff = await self.archive.update(cutoff)
         await self._table.prune(cutoff)
 
     def _start_maintenance(self) -> None:
