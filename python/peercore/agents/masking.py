@@ -145,6 +145,11 @@ class Mask:
         cut = [re.escape(token[:_PREFIX_CHARS]) + r"\S*" for token in tokens]
         self._pattern = re.compile("|".join(whole + cut) or "(?!)")  # "(?!)" never matches
 
+    @property
+    def has_secrets(self) -> bool:
+        """Whether there is anything to replace."""
+        return bool(self._secrets)
+
     def __call__(self, value: Any) -> Any:
         """Return a string or a JSON value with the secrets replaced."""
         if isinstance(value, dict):

@@ -20,8 +20,9 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.access import logger
-from peercore.agents.launch import Launch, Stderr
+from peercore.agents.launch import Launch, Stderr, redacted
 from peercore.agents.lines import LineDecoder, Output, is_response
+from peercore.agents.masking import Mask
 from peercore.agents.pending import PendingRequests
 from peercore.base import clock
 from peercore.base.log_throttle import LogThrottle
@@ -45,7 +46,7 @@ class Process(asyncio.SubprocessProtocol):
     _stdin: asyncio.WriteTransport
     _stdout: asyncio.ReadTransport
 
-    def __init__(self, name: str, mask: Callable[[str], str]) -> None:
+    def __init__(self, name: str, mask: Mask) -> None:
         self.pending = PendingRequests()
         self.ending: asyncio.Task[None] | None = None
         """The shutdown task, or None before the shutdown. It is done once the process group has ended."""
@@ -110,10 +111,10 @@ class Process(asyncio.SubprocessProtocol):
                 for decoded in decoder.feed(data):
                     if output := self.pending.on_output(decoded, clock.monotonic()):
                         self.has_responded = self.has_responded or is_response(output.message)
-                        yield output
+                        yield redacted(output, self._mask)
             if self.pending.uncertain and not self._chunks:
                 for output in self.pending.overdue(math.inf if is_last else clock.monotonic()):
-                    yield output
+                    yield redacted(output, self._mask)
 
     async def _read(self) -> bytes | None:
         """Return the next chunk, b"" at the end, or None when it is time to check the uncertain responses."""

@@ -24,6 +24,14 @@ for request in map(json.loads, sys.stdin):
     for message in (log, {"id": str(request["id"]), "result": {}}) if "id" in request else ():
         print(json.dumps({"jsonrpc": "2.0"} | message))
 """
+REJECTING = """
+import json, sys
+error = {"error": {"code": 1, "message": f"expired key {sys.argv[1]}"}}
+for request in map(json.loads, sys.stdin):
+    if "id" in request:
+        response = error if request["method"] == "tools/call" else {"result": {}}
+        print(json.dumps({"jsonrpc": "2.0", "id": request["id"]} | response))
+"""
 HELLO = {"protocolVersion": "2025-06-18", "capabilities": {"roots": {}}}
 
 
@@ -134,6 +142,17 @@ async def test_a_positional_key_reaches_no_member_and_no_log(meshes, mesh, write
         with pytest.raises(RpcError, match=r"unknown argument \*\*\*"):
             await tool(other, name)
     assert key not in caplog.text + capfd.readouterr().err
+
+
+@pytest.mark.parametrize("is_configured", [False, True])
+async def test_a_key_in_the_error_of_a_running_server_is_masked(mesh, write, is_configured):
+    arguments = ["-uSc", REJECTING, "demo_8f3k2m9x7q1w5e6r4t0y8u2i3o7p1a5s"]
+    if is_configured:
+        await mesh.load_config(write(a=PLAIN | {"args": arguments}))
+    else:
+        mesh.register_agent("a", [sys.executable, *arguments])
+    with pytest.raises(RpcError, match=r"expired key \*\*\*"):
+        await tool(mesh, "a")
 
 
 async def test_an_unknown_key_is_logged_once_and_restarts_nothing(mesh, write, caplog):

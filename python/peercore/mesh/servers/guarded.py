@@ -12,6 +12,7 @@ from typing import Any
 
 from peercore.agents import rpc
 from peercore.agents.connection import Connection
+from peercore.agents.launch import redacted
 from peercore.agents.lines import Output, is_response
 from peercore.agents.masking import Mask
 from peercore.agents.rpc import RpcError
@@ -123,17 +124,12 @@ class Guarded:
 
     def _filter_output(self, output: Output) -> Output:
         """Redact secrets from errors, logs and progress, and hide disabled tools. Other results are unchanged."""
+        if self._entry.url:  # a `Process` does this itself
+            output = redacted(output, self._mask)
         match message := output.message:
-            case {"error": error} if error:
-                return Output(message | {"error": self._mask(error)})
-            case {"result": {"isError": True} as result}:
-                return Output(message | {"result": self._mask(result)})
             case {"result": {"tools": list(tools)}} if self._entry.limits_tools:
                 kept = [tool for tool in tools if isinstance(tool, dict) and self._entry.offers(tool.get("name"))]
                 return Output(message | {"result": message["result"] | {"tools": kept}})
-            case {"method": "notifications/message" | "notifications/progress", "params": dict(params)}:
-                texts = {key: self._mask(params[key]) for key in ("data", "message") if key in params}
-                return Output(message | {"params": params | texts})
         return output
 
     def _timeout_of(self, method: str) -> float | None:
