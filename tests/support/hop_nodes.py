@@ -15,7 +15,7 @@ from unittest.mock import patch
 import pytest
 
 from peercore.multi_hop.options import HopOptions
-from peercore.multi_hop.transport import response_of
+from peercore.multi_hop.transport import responses_of
 from peercore.services.multi_hop_router import MultiHopRouter
 
 
@@ -48,7 +48,7 @@ class Wire:
         if not isinstance(node, MultiHopRouter):
             return "accepted" if await node.handle_incoming_message(self.owner, message) else "refused"
         (result,) = await node._receiver(over_link=False).receive([message])
-        return response_of(result)
+        return responses_of(node.entity_id, [result])[0]
 
     async def close(self) -> None:
         """Nothing is open."""

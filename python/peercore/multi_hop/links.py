@@ -12,7 +12,7 @@ from typing import Any
 
 from peercore import _core
 from peercore.multi_hop.receiver import HopReceiver
-from peercore.multi_hop.transport import MAX_BATCH_SIZE, HopTransport, response_of, warn_send_failed
+from peercore.multi_hop.transport import MAX_BATCH_SIZE, HopTransport, responses_of, warn_send_failed
 lazy from peercore.node.errors import MessageTooLarge, NodeError, RequestFailed
 lazy from peercore.node.node import Node
 lazy from peercore.onion.message import AnonymousMessage
@@ -107,7 +107,7 @@ async def _request(
     routerless.discard(hop)
     if not isinstance(results, list) or len(results) != len(messages):
         return ["declined"] * len(messages)
-    return [response_of(result) for result in results]
+    return responses_of(hop, results)
 
 
 def _texts(texts: Any) -> list[Any]:

@@ -13,12 +13,11 @@ from typing import Any
 
 from peercore import _core
 from peercore.multi_hop.dispatch import HopDispatcher
+from peercore.multi_hop.types import UNHANDLED
 
 _HANDLER_GRACE_S = 1.0
 """How long the response to the sender waits for handlers. They go on after it."""
 _FAILED = ("no_handler", "handler_error")
-_UNHANDLED = "unhandled"
-"""The result for which the last hop fails a message. It takes those of `_FAILED` as accepted, also in 0.14.0."""
 
 
 @dataclass(frozen=True)
@@ -67,7 +66,7 @@ class HopReceiver:
                 raise
             finally:
                 if outcomes[index] in _FAILED and self._give_up(str(data.get("message_id"))):
-                    outcomes[index] = _UNHANDLED
+                    outcomes[index] = UNHANDLED
 
         handlers = []
         try:

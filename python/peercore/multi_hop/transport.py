@@ -15,6 +15,7 @@ from peercore.asgi import PATH
 from peercore.base.failures import unsent
 from peercore.base.logs import get_logger
 from peercore.multi_hop.options import HopOptions, Resolver
+from peercore.multi_hop.types import UNHANDLED
 from peercore.registry import moves
 from peercore.routing.stack import find_peer_service, find_registry
 lazy from peercore.pool.manager import PooledConnectionManager
@@ -162,7 +163,7 @@ class HopTransport:
         except ValueError, TypeError, KeyError, OverflowError, RecursionError:  # a v1.2 node
             self._batch_sizes.pop(self._pool_key(hop), None)
         if isinstance(results, list) and len(results) == count:
-            return [response_of(result) for result in results]
+            return responses_of(hop, results)
         return ["accepted" if response.status == _OK else "declined"] if count == 1 else []
 
     async def close(self) -> None:
@@ -184,7 +185,15 @@ def warn_send_failed(hop: str, count: int, error: Exception) -> None:
     )
 
 
-def response_of(result: Any) -> str:
+def responses_of(hop: str, results: list[Any]) -> list[str]:
+    """Convert a native node's results, and log those messages that no handler took."""
+    if count := results.count(UNHANDLED):
+        text = "%d messages to %s have failed, because its handler is missing or has raised; its log has the cause"
+        logger.warning(text, count, hop, extra={"peer_id": hop, "count": count})
+    return [_response_of(result) for result in results]
+
+
+def _response_of(result: Any) -> str:
     """Convert a native node's result for a message to the response that `HopForwarding.settle` takes."""
     if not isinstance(result, str):
         return "declined"

@@ -22,6 +22,9 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 CONFIRMATION = "multi_hop_confirmation"
 """`payload["type"]` of a confirmation. The destination sends it or, for a v1.2 destination, the last native node."""
 
+UNHANDLED = "unhandled"
+"""The result for which the last hop fails a message. Even 0.14.0 takes "no_handler" and "handler_error" as accepted."""
+
 
 class MessageStatus(Enum):
     """Where a message is on its way."""

@@ -15,7 +15,7 @@ from peercore import _core
 from peercore.base.url import parse_url
 from peercore.pool.aiohttp_session import SessionSettings
 from peercore.pool.call import MIN_TIMEOUT_S, OWN, Call, CallKind
-from peercore.pool.cookies import cookies_for
+from peercore.pool.cookies import cookies_for, with_cookies
 from peercore.pool.error_import import import_errors
 from peercore.pool.peer import Peer
 from peercore.pool.response import PooledResponse, RequestInfo
@@ -132,7 +132,8 @@ class AiohttpExchange:
             options["ssl"] = call.ssl
         elif tls:
             options["ssl"] = await peer.sessions.ssl_for(tls)
-        jar = await peer.cookies_of(call).open_jar()
+        cookies = peer.cookies_of(call)
+        jar = await cookies.open_jar()
         if call.lease is None:  # a lease holds a slot already
             self._slot = peer.reserve(call, total)
             began = time.monotonic()
@@ -143,10 +144,14 @@ class AiohttpExchange:
             raise RuntimeError("the connections to this peer were closed")
         options["timeout"] = aiohttp.ClientTimeout(**call.timeouts._replace(total=total)._asdict())
         url = _url_of(call)
-        if options.get("cookies"):
-            options["cookies"] = cookies_for(str(url), options["cookies"])
         defaults = call.applicable_defaults()
         options["headers"] = [*call.own_headers(), *((name, private_value(value, url)) for name, value in defaults)]
+        given_cookies = cookies_for(str(url), options.pop("cookies", None) or ())
+        if cookies.is_shared:
+            options["cookies"] = given_cookies
+        elif given_cookies:  # only in a header do they yield to the cookies that a redirect sets
+            *others, (name, value) = with_cookies(options["headers"], given_cookies)
+            options["headers"] = [*others, (name, private_value(value, url))]
         if any(name.lower() == "authorization" for name, _ in (*call.headers, *defaults)):
             # The header replaces credentials in the URL, as in the native client. aiohttp rejects having both.
             url = url.with_user(None)

@@ -23,10 +23,11 @@ logger = get_logger(__name__)
 class Cookies:
     """Stores what responses set and adds it to requests. aiohttp is imported when the first cookie arrives.
 
-    `jar`: an `aiohttp.CookieJar`, or None until one is needed.
+    `jar`: an `aiohttp.CookieJar`, or None until one is needed. `is_shared`: it is a peer's, and not a single call's.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_shared: bool = False) -> None:
+        self.is_shared = is_shared
         self.jar: Any = None
 
     async def open_jar(self) -> Any:
@@ -35,13 +36,13 @@ class Cookies:
             await import_errors()  # this also imports aiohttp, in a thread because that is slow
             jar_type = _jar_type()
             if jar_type is not None and self.jar is None:  # another task may have created it meanwhile
-                self.jar = jar_type()
+                self.jar = jar_type(unsafe=not self.is_shared)  # which accepts the cookies of IP addresses
         return self.jar
 
     async def store(self, url: str, fields: list[str]) -> bool:
         """Keep the Set-Cookie `fields` of a response from `url`. Return False if none from that host is ever kept."""
         host = parse_url(url).host
-        if ":" in host or host.replace(".", "").isdigit():  # aiohttp's jar ignores cookies from IP addresses
+        if self.is_shared and (":" in host or host.replace(".", "").isdigit()):  # v1.2 ignored those of IP addresses
             return False
         jar = await self.open_jar()
         if jar is None:
@@ -59,18 +60,24 @@ class Cookies:
     def added_to(self, headers: list[tuple[str, str]], url: str, given: Any) -> list[tuple[str, str]]:
         """Return `headers` with all cookies for `url` merged into one Cookie header.
 
-        For cookies of the same name, `given` (the request's ``cookies=``) overrides the jar, which overrides `headers`.
+        Among cookies of the same name, `given` (the request's ``cookies=``) overrides `headers`. A call's own jar
+        overrides both, because a redirect has just renewed its cookies. A shared one may have another user's, so it
+        yields to `given`.
         """
-        found = dict(self.jar.filter_cookies(_url(url))) if self.jar else {}
-        if given:
-            found.update(cookies_for(url, given))
-        if not found:
-            return headers
-        own = (part.strip() for name, value in headers if name.lower() == "cookie" for part in value.split(";"))
-        pairs = {pair.partition("=")[0]: pair for pair in own if pair}
-        pairs.update({name: f"{name}={morsel.coded_value}" for name, morsel in found.items()})
-        cookie = ("Cookie", "; ".join(pairs[name] for name in sorted(pairs)))
-        return [*(pair for pair in headers if pair[0].lower() != "cookie"), cookie]
+        stored = dict(self.jar.filter_cookies(_url(url))) if self.jar else {}
+        own = cookies_for(url, given) if given else {}
+        return with_cookies(headers, stored | own if self.is_shared else own | stored)
+
+
+def with_cookies(headers: list[tuple[str, str]], cookies: Mapping[str, Morsel[str]]) -> list[tuple[str, str]]:
+    """Return `headers` with one Cookie header at their end, in which `cookies` replace those of the same names."""
+    if not cookies:
+        return headers
+    present = (part.strip() for name, value in headers if name.lower() == "cookie" for part in value.split(";"))
+    pairs = {pair.partition("=")[0]: pair for pair in present if pair}
+    pairs.update({name: f"{name}={morsel.coded_value}" for name, morsel in cookies.items()})
+    cookie = ("Cookie", "; ".join(pairs[name] for name in sorted(pairs)))
+    return [*(pair for pair in headers if pair[0].lower() != "cookie"), cookie]
 
 
 def read_set_cookie(fields: Iterable[str]) -> SimpleCookie:

@@ -92,7 +92,7 @@ class Hop:
     async def keep_cookies(self, exchange: _core.HttpExchange, *, is_followed: bool) -> None:
         """Store the cookies that a response sets, if a later request could send them."""
         fields = Headers(exchange.headers).getall("set-cookie")
-        if self.cookies is self.peer.cookies:
+        if self.cookies.is_shared:
             self.target.keeps_cookies = await self.cookies.store(exchange.url, fields)
             self.peer.note_cookies()
         elif is_followed:

@@ -10,18 +10,20 @@ from itertools import pairwise
 
 from peercore.base.url import parse_url
 from peercore.pool.call import Call, CallKind
+from peercore.pool.error_import import import_errors
 from peercore.pool.headers import Headers
 from peercore.pool.peer import Peer
-from peercore.pool.response import PooledResponse, RequestInfo
+from peercore.pool.response import RequestInfo
+lazy from peercore.pool import errors
 
 MOVED_PERMANENTLY = 301
 FOUND = 302
 
 
-def lost_request(
+async def lost_request(
     peer: Peer, call: Call, info: RequestInfo, status: int, content_type: str
-) -> tuple[PooledResponse, str] | None:
-    """Return the redirect that has turned the request into a GET and the error's text, or None if all seems well.
+) -> errors.StatusError | None:
+    """Return the error for a redirect that has turned the request into a GET, or None if all seems well.
 
     `info`, `status` and `content_type` are those of the last request and its response.
     """
@@ -35,21 +37,22 @@ def lost_request(
         if pair[1].method != call.method
     )
     if redirect.status == MOVED_PERMANENTLY or (redirect.status == FOUND and _has_moved(before, after)):
-        reason = "Moved Permanently" if redirect.status == MOVED_PERMANENTLY else "Moved"
-        return redirect, f"{reason}: the server did not get the POST, so use the new URL, which is in request_info.url"
-    if 200 <= status < 300 and content_type.lower().startswith("text/html") and _sends_json(call):
-        return redirect, (
+        text = "Moved: the server has probably not processed the POST; its new URL is in request_info.url"
+    elif 200 <= status < 300 and content_type.lower().startswith("text/html") and _sends_json(call):
+        text = (
             f"the {call.method} was redirected to an HTML page, perhaps to log in; "
             "if that page is its result, use request_full"
         )
-    return None
+    else:
+        return None
+    await import_errors()
+    return errors.StatusError(redirect.status, text, redirect.headers, after)
 
 
 def _has_moved(before: RequestInfo, after: RequestInfo) -> bool:
-    """Return whether the second URL has the same path at another origin, or differs only by a trailing slash."""
+    """Return whether the second URL has the same path at another origin."""
     old, new = parse_url(str(before.url)), parse_url(str(after.url))
-    old_path, new_path = old.rest.partition("?")[0], new.rest.partition("?")[0]
-    return old_path.rstrip("/") == new_path.rstrip("/") and (old.origin, old_path) != (new.origin, new_path)
+    return old.origin != new.origin and old.rest.partition("?")[0] == new.rest.partition("?")[0]
 
 
 def _sends_json(call: Call) -> bool:

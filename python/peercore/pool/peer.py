@@ -68,7 +68,7 @@ class Peer:
         self.through_aiohttp = 0  # the number of attempts that aiohttp has sent
         self.shared_slots: set[_core.HttpExchange] = set()  # reserved for connections of a variant
         self.pauses: set[asyncio.Future[None]] = set()  # the backoff sleeps of requests, which `close` cancels
-        self.cookies = Cookies()  # stays empty without compat="v1.2"
+        self.cookies = Cookies(is_shared=True)  # stays empty without compat="v1.2"
         self.sessions = Sessions()
         self._tls = tls
         self._keepalive_given = keepalive_given

@@ -45,10 +45,9 @@ async def result_of(peer: Peer, call: Call, exchange: Exchange, info: RequestInf
     """
     if call.kind is CallKind.SINGLE_POST and exchange.status:  # the status counts even if the body is broken
         return await _single_post_result(exchange, info)
-    if info.history and (lost := lost_request(peer, call, info, exchange.status, exchange.content_type)) is not None:
+    if info.history and (lost := await lost_request(peer, call, info, exchange.status, exchange.content_type)):
         exchange.cancel()  # a stream is still open
-        redirect, text = lost
-        return Refusal((await import_errors()).StatusError(redirect.status, text, redirect.headers, info))
+        return Refusal(lost)
     status = exchange.status
     if exchange.failed and not (status >= CLIENT_ERROR and await _has_broken_body(exchange)):
         raise (await import_errors()).failure_of(exchange, info)

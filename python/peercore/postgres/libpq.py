@@ -151,7 +151,7 @@ def read_url(rest: str) -> Parameters:
     if "search_path" not in settings and "search_path" in _assignments(os.environ.get("PGOPTIONS", "")):
         # Ignoring it would make deployments share their tables, and following it would hide the existing ones.
         raise ValueError(
-            "PGOPTIONS sets a search_path, which peercore does not read: add ?search_path=SCHEMA to the URL. "
+            "PGOPTIONS sets a search_path, which peercore does not read: add search_path=SCHEMA to the URL's query. "
             "Tables that it has created without one are in the user's default schema, usually public"
         )
     startup = {name: settings.pop(name) for name in _AT_STARTUP if name in settings}

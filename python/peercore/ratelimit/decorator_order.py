@@ -23,7 +23,8 @@ _FRAMEWORKS = ("fastapi.", "starlette.")
 def is_above_route(func: Any) -> bool:
     """Return whether the caller is decorating a ``def`` that has a route decorator below it, and none above it.
 
-    A call such as ``rate_limit()(endpoint)`` never counts, because its result may be meant for a second route.
+    A call such as ``rate_limit()(endpoint)`` counts only if a decorator returns its result, because otherwise that may
+    be meant for a second route.
     """
     routing = sys.modules.get("starlette.routing")
     if routing is None:
@@ -44,11 +45,21 @@ def is_above_route(func: Any) -> bool:
 
 
 def _calling_frame() -> FrameType | None:
-    """Return the innermost frame outside this package."""
+    """Return the innermost frame outside this package, past an application's presets that only return the wrapper."""
     frame = inspect.currentframe()
-    while frame is not None and frame.f_globals.get("__name__", "").startswith("peercore.ratelimit."):
+    while frame is not None and (_is_in_this_package(frame) or _returns_result_of_call(frame)):
         frame = frame.f_back
     return frame
+
+
+def _is_in_this_package(frame: FrameType) -> bool:
+    return bool(frame.f_globals.get("__name__", "").startswith("peercore.ratelimit."))
+
+
+def _returns_result_of_call(frame: FrameType) -> bool:
+    """Return whether the frame's next instruction returns the result of its running call."""
+    following = (opcode.opname[each] for each in frame.f_code.co_code[frame.f_lasti + 2 :: 2])
+    return next((name for name in following if name != "CACHE"), "") == "RETURN_VALUE"
 
 
 def _follows_definition(frame: FrameType) -> bool:

@@ -96,7 +96,7 @@ def test_a_security_requirement_in_the_environment_is_not_ignored(monkeypatch, v
 def test_a_schema_in_the_environment_is_neither_ignored_nor_followed(monkeypatch, options):
     monkeypatch.setenv("PGOPTIONS", options)
     for url in ("postgresql://db/shop", "postgresql://db/shop?options=-cjit%3Doff"):
-        with pytest.raises(ValueError, match=r"PGOPTIONS.*\?search_path="):
+        with pytest.raises(ValueError, match=r"PGOPTIONS.*add search_path="):
             server_url(url)
     for rest in ("db/shop?search_path=public", "db/shop?options=-csearch_path%3Dpublic"):
         assert read_url(rest).settings == {"search_path": "public"}

@@ -32,7 +32,13 @@ async def statuses(app, path):
     return [(await ask(app, path)).status for _ in range(2)]
 
 
-@pytest.mark.parametrize("limit", [rate_limit(), strict_limit, strict_limit(), standard_limit, generous_limit])
+def own_preset(func):
+    return rate_limit(10, 2)(func)
+
+
+@pytest.mark.parametrize(
+    "limit", [rate_limit(), strict_limit, strict_limit(), standard_limit, generous_limit, own_preset]
+)
 @pytest.mark.parametrize("owner", [FastAPI, APIRouter])
 @pytest.mark.parametrize("kind", ["post", "api_route", "websocket", "websocket_route"])
 def test_a_limit_above_the_route_raises(limit, owner, kind):
@@ -142,6 +148,10 @@ def test_correct_programs_do_not_search_the_heap(app):
         @app.get("/plain")
         @strict_limit
         async def plain(name: str = ""): ...
+
+        @app.get("/own")
+        @own_preset
+        async def own(): ...
 
         get_objects.assert_not_called()
 

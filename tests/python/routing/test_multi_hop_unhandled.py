@@ -30,7 +30,7 @@ async def cancelled(payload: Any) -> None:
 
 
 @pytest.mark.parametrize("handler", [None, raising, raising_soon, cancelled])
-def test_it_fails_once_and_holds_up_no_other(handler: Any) -> None:
+def test_it_fails_once_and_holds_up_no_other(handler: Any, caplog: pytest.LogCaptureFixture) -> None:
     async def main(clock: Any) -> None:
         async with Nodes(clock) as nodes:
             a, b = await nodes.line("a", "b")
@@ -45,6 +45,7 @@ def test_it_fails_once_and_holds_up_no_other(handler: Any) -> None:
             assert (a.get_stats()["messages_failed"], a.get_stats()["messages_delivered"]) == (1, 1)
 
     virtual_time.run(main)
+    assert "1 messages to b have failed, because its handler" in caplog.text
 
 
 def test_one_that_asks_for_a_confirmation_is_resent() -> None:

@@ -32,7 +32,7 @@ def server():
 
 @pytest.fixture
 def url(server):
-    return f"http://localhost:{server.port}"  # an IP address cannot set a cookie
+    return f"http://localhost:{server.port}"  # with compat, an IP address cannot set a cookie
 
 
 @both_clients
@@ -50,10 +50,19 @@ async def test_a_cookie_lasts_only_through_the_redirects_of_its_call(url, option
 
 
 @both_clients
+@pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
+async def test_a_cookie_that_a_redirect_renews_replaces_the_given_one(url, host, options):
+    async with manager_for(url.replace("localhost", host)) as pool:
+        params, given = {"set": "sid=new", "to": "/"}, {"sid": "old", "theme": "dark"}
+        assert await pool.post(PEER, "/", params=params, cookies=given, **options) == "sid=new; theme=dark"
+
+
+@both_clients
 async def test_with_compat_requests_share_cookies(url, options):
     async with manager_for(url, V1_2) as pool:
         await pool.get(PEER, "/", params={"set": "sid=1"}, **options)
         assert await pool.get(PEER, "/") == await pool.get(PEER, "/", **options) == "sid=1"
+        assert await pool.get(PEER, "/", cookies={"sid": "2"}, **options) == "sid=2"
         pool.register_peer(PEER, url)
         assert await pool.submit(PEER, "POST", "/", json={}) == "sid=1"
         pool.register_peer("other", url)

@@ -109,6 +109,14 @@ async def test_a_stream_that_ends_at_an_html_page_raises_and_frees_its_connectio
             assert pool.snapshot()[PEER]["connections"]["in_use"] == 0
 
 
+async def test_the_new_url_is_that_of_the_move_even_if_its_get_is_redirected(options):
+    with ScriptedServer(site([(301, "/v2/orders"), (302, "/login")])) as server:
+        async with manager_for(server.url) as pool:
+            with pytest.raises(StatusError, match="new URL") as raised:
+                await pool.post(PEER, "/orders", json=1, **options)
+    assert str(raised.value.request_info.url) == f"{server.url}/v2/orders"
+
+
 async def test_a_default_content_type_makes_bytes_a_json_request(options):
     with ScriptedServer(site([(302, "/login")])) as server:
         async with manager_for(server.url, headers={"Content-Type": "application/json"}) as pool:
@@ -130,7 +138,7 @@ async def test_an_html_page_may_be_the_result(options, of_pool, of_call):
     ("status", "location", "expected"),
     [
         (302, "{elsewhere}/orders?a=1", "StatusError"),
-        (302, "/orders/", "StatusError"),
+        (302, "/orders/", "page"),
         (302, "/orders", "page"),
         (302, "/orders?created=7", "page"),
         (302, "{elsewhere}/orders/7", "page"),
