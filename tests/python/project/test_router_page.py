@@ -152,13 +152,13 @@ async def test_a_signal_lets_direct_and_queued_jobs_finish(number, processes, tm
 async def test_under_uvicorn_sigterm_lets_direct_and_queued_jobs_finish(processes, tmp_path):
     async with PersistentOfflineQueue(str(tmp_path / "data/jobs.db")) as queue:
         await queue.enqueue("acme", "sum/acme", "job", {"kind": "sum", "name": "queued"}, max_retries=1)
-    await processes.start_agent(HOLDING_AGENT.replace('@app.post("/run")', '@app.post("/{path:path}")'))
-    source = gateway_program().replace("8001", str(processes.agent_port)).replace('["sum"]', '["sum", "embed"]')
+    await processes.start_agent(HOLDING_AGENT)
+    source = gateway_program().replace("8001", str(processes.agent_port))
     (tmp_path / "gateway.py").write_text(source)
     gateway = processes.start("-m", "uvicorn", "gateway:app", "--port", "8000")
     await until(lambda: is_listening(processes.dispatcher_port))
     async with httpx.AsyncClient(trust_env=False, timeout=SAFETY_S) as client:
-        url = f"http://127.0.0.1:{processes.dispatcher_port}/v1/embeddings"
+        url = f"http://127.0.0.1:{processes.dispatcher_port}/sum"
         direct = asyncio.create_task(client.post(url, json={"name": "direct"}))
         await until(lambda: len(list(tmp_path.glob("began-*"))) == 2)
 
