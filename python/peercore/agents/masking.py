@@ -26,7 +26,9 @@ _PREFIX_CHARS = 24  # a truncated secret is recognized by this many leading char
 _MIN_RANDOM_CHARS = 10  # how much of a token must be unlike any name
 # Matches what could be a key in hex, base64 or a vendor's format, also within a shell command or after "=".
 _TOKEN = re.compile(r"[\w+/.~-]{16,}", re.ASCII)
-_PASSWORD = re.compile(r"\A[^\s:=]{16,}\Z")  # a whole argument, with punctuation that would end a token
+# Matches a whole argument, with punctuation that would end a token, or what follows "user:".
+_PASSWORD = re.compile(r"\A[^\s:=]{16,}\Z|(?<=\w:)[^\s:=/]{10,}\Z")
+_UUID = re.compile(r"[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}", re.IGNORECASE)
 # Matches what stands between the punctuation of a name: "2025", "pdf2text", "sqlite3", "70b", "HTTP" or "serverEvents".
 _WORD = re.compile(r"\d{1,8}|[a-z]{3,8}2[a-z]{2,8}|\d{0,4}(?:[a-z]++|[A-Z]+)?(?:[A-Z][a-z]{2,}+)*+(?:\d{1,4}[a-z]?)?")
 _UNPRONOUNCEABLE = re.compile(r"[b-df-hj-np-tv-xz]{6}", re.IGNORECASE)
@@ -115,6 +117,8 @@ def _looks_random(token: str) -> bool:
     # A path may have a random part, and an error is of little use without it. A key in base64 may begin with "/" too.
     if token.startswith(("/", "./", "../", "~/")) and parts and _is_word(parts[0]):
         return False
+    if _UUID.fullmatch(token):  # whose short parts may resemble words
+        return True
     return sum(len(part) for part in parts if not _is_word(part)) >= _MIN_RANDOM_CHARS
 
 

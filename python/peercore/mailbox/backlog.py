@@ -19,6 +19,7 @@ from peercore.base.backoff import backoff_delay
 
 HOLD_S = 60.0
 """How long a message whose handler fails blocks the later messages in its lane."""
+_OLD_S = 86_400.0
 _FIRST_RETRY_S = 0.25
 _MAX_RETRY_S = 10.0
 # These rates limit the retries of messages that were passed over.
@@ -133,9 +134,11 @@ class Backlog:
         mail.is_stuck = True
         lane.turn = next(self._numbers)
         if has_handler and mail.failing_since == math.inf:
-            mail.failing_since = now
+            # A restart forgets which messages have failed. Old poison messages must not each block the lane anew.
+            has_had_its_hold = bool(lane.passed) and now > mail.stored + _OLD_S
+            mail.failing_since = now - HOLD_S if has_had_its_hold else now
             lane.rounds = 0
-        if has_handler and now < mail.failing_since + HOLD_S:
+        if has_handler and now - HOLD_S < mail.failing_since:
             lane.is_held = True
             lane.next_round = math.inf
         else:

@@ -199,6 +199,7 @@ def test_the_secrets_of_a_command(words):
         "sk-example-project-key-Tq3VbLx9KmZr",
         "9f86d081884c7d65",
         "3f2b8c1e-7d4a-4e9b-a6c5-0b1d2e3f4a5b",
+        "20250114-abed-4ace-beef-facadedecade",
         "/k7Qx+MvB2nR/tYw4ZcLp9HsDf3Gj8UaEo5i",
         "-Xq7_mB2vNc9RtLk4ZpW1s",
         "QhTbWzKdLmPxVnRcYjGs",
@@ -212,6 +213,11 @@ def test_an_argument_that_looks_random_is_masked(place, key):
 
 def test_a_random_password_is_masked_with_its_punctuation():
     assert Mask(secrets_in_command(["server", "k9Lp2x#7Qm4z!B8vR3"]))("bad k9Lp2x#7Qm4z!B8vR3") == "bad ***"
+
+
+@pytest.mark.parametrize("user", ["admin", "deploy@example.com"])
+def test_a_shorter_random_password_is_masked_after_a_user(user):
+    assert Mask(secrets_in_command(["server", f"{user}:Zx8Kq2Lm9Vb4"]))("bad Zx8Kq2Lm9Vb4") == "bad ***"
 
 
 def test_names_and_paths_stay_readable():

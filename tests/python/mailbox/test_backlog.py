@@ -63,3 +63,11 @@ def test_whatever_fails_meanwhile_every_message_is_handled_in_the_end(seed):
     backlog = backlog_of(*ids)
     assert set(run(backlog, lambda *_: chance.choice([True, False, None]), 1e6, chance.random() * 40)) == set(ids)
     assert (backlog.bytes, backlog.next_round) == (0, math.inf)
+
+
+def test_after_a_restart_old_poison_messages_block_their_lane_only_once():
+    backlog = Backlog()
+    for number in range(60):
+        backlog.add(Mail(f"bad{number}", "ann", 1, math.inf, stored=-40 * 86_400))
+    backlog.add(Mail("good", "ann", 1, math.inf, stored=0))
+    assert HOLD_S < run(backlog, lambda name, _: name == "good", 10_000)["good"] < 2 * HOLD_S

@@ -43,7 +43,7 @@ _EXCLUSIVE_S = 5.0
 """How long a restarted hook runs alone before the next one may start."""
 _FIRST_RETRY_S = 1.0
 _MAX_RETRY_S = 86400.0
-_FAILURES_IN_A_DAY = 17
+_FAILURES_IN_A_MINUTE = 6
 
 
 class Hooks:
@@ -251,8 +251,8 @@ class Hooks:
         delay = None
         if advice == "never" or is_passed_on:
             logger.error("The hook of the %s job %r failed, and is not retried", job.kind, job.id, exc_info=error)
-        elif self._store.is_in_memory and tries.failures >= _FAILURES_IN_A_DAY and not self.queue.has_room_for(job):
-            text = "The hook of the %s job %r failed for over a day, and is given up to free this member's memory"
+        elif self._store.is_in_memory and tries.failures >= _FAILURES_IN_A_MINUTE and not self.queue.has_room_for(job):
+            text = "The hook of the %s job %r failed for a minute, and is given up to free this member's memory"
             logger.error(text, job.kind, job.id, exc_info=error)
         else:
             delay = backoff_delay(tries.failures, _FIRST_RETRY_S, _MAX_RETRY_S, jitter=0.2)

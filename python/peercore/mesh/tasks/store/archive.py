@@ -149,7 +149,7 @@ class Archive:
             # An outage postpones pruning. These two errors last, and without pruning the store would stay full or grow.
             if not isinstance(error, PermissionError) and error.errno not in DISK_FULL:
                 raise
-            self._warn("Failed jobs are deleted after a day, because they cannot be archived: %s", error)
+            self._warn("Failed jobs are deleted after about a day, because they cannot be archived: %s", error)
             if isinstance(error, PermissionError):
                 return cutoff - _HEAD_START_S
         return cutoff
