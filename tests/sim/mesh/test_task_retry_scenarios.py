@@ -225,7 +225,7 @@ async def test_a_hook_is_retried_daily_unless_it_would_fill_an_ephemeral_member(
     if folder or has_room:
         assert delays[17:] == pytest.approx([86400] * 3, rel=0.2)
     else:
-        assert sum(delays) > 86400
+        assert 50 < sum(delays) < 80
         assert "is given up" in team.errors[-1]
     team.errors.clear()
 
