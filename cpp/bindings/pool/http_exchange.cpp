@@ -96,18 +96,27 @@ void Exchange::on_progress(net::HttpExchange& /*exchange*/) noexcept {
 }
 
 char* Exchange::room_for_body(std::size_t size) noexcept {
-  if (http_.request.streaming) {
-    // A slow peer fills little of the room before it is taken, so its pages are not touched in advance.
-    const SavedError saved;
-    large_body_ = Ref::steal(PyBytes_FromStringAndSize(nullptr, static_cast<Py_ssize_t>(size)));
-  } else {
-    large_body_ = new_large_bytes(size);
+  const SavedError saved;
+  // A slow peer fills little of a stream's room before it is taken, so its pages are not touched in advance.
+  Ref room = http_.request.streaming ? new_untouched_bytes(size) : new_large_bytes(size);
+  if (!room) {
+    return nullptr;  // the body is then received the usual way
   }
-  // If this allocation fails, the body is received the usual way.
-  return large_body_ ? PyBytes_AS_STRING(large_body_.get()) : nullptr;
+  large_body_ = std::move(room);
+  return PyBytes_AS_STRING(large_body_.get());
+}
+
+void Exchange::gather() {
+  const Ref earlier_room = Ref::share(large_body_.get());
+  is_gathering_ = net::HttpOrigin::gather_body(http_);
+}
+
+bool Exchange::is_gathering() const noexcept {
+  return is_gathering_ && http_.pending() && http_.response.in_room < http_.response.room.size();
 }
 
 PyObject* Exchange::take() {
+  is_gathering_ = false;
   net::HttpResponse& response = http_.response;
   if (!response.room.empty() && (http_.request.streaming || !http_.pending())) {
     const std::size_t received = response.in_room;
@@ -338,6 +347,11 @@ PyObject* method_cancel(PyObject* object, PyObject* /*unused*/) {
 
 PyObject* method_take(PyObject* object, PyObject* /*unused*/) { return exchange_of(object).take(); }
 
+PyObject* method_gather(PyObject* object, PyObject* /*unused*/) {
+  exchange_of(object).gather();
+  Py_RETURN_NONE;
+}
+
 bool check_started(const Exchange& self) {
   if (!self.started()) {
     PyErr_SetString(PyExc_RuntimeError, "the exchange has not been started");
@@ -354,7 +368,7 @@ PyObject* method_progress(PyObject* object, PyObject* /*unused*/) {
     PyErr_SetString(PyExc_RuntimeError, "another Task is reading this response");
     return nullptr;
   }
-  return self.progress(!self.http().response.content().empty());
+  return self.progress(!self.is_gathering() && !self.http().response.content().empty());
 }
 
 PyObject* method_ended(PyObject* object, PyObject* /*unused*/) {
@@ -417,6 +431,7 @@ PyObject* get_url(PyObject* object, void* /*unused*/) {
   return text(self.peer().origin_text() + self.target());
 }
 PyObject* get_age(PyObject* object, void* /*unused*/) { return to_python(exchange_of(object).age()); }
+PyObject* get_is_gathering(PyObject* object, void* /*unused*/) { return to_python(exchange_of(object).is_gathering()); }
 PyObject* get_failed(PyObject* object, void* /*unused*/) {
   return to_python(exchange_of(object).http().error.has_value());
 }
@@ -434,6 +449,8 @@ PyMethodDef methods[] = {
     {"start", method_start, METH_NOARGS, "start(): send the request, without waiting for its response."},
     {"cancel", method_cancel, METH_NOARGS, "cancel(): abandon the request and close its connection."},
     {"take", method_take, METH_NOARGS, "take() -> bytes: the part of the body received since the last call."},
+    {"gather", method_gather, METH_NOARGS,
+     "gather(): receive a large rest of the body as one part, if that is possible."},
     {"progress", method_progress, METH_NOARGS, "progress() -> Future: done at the next progress, or now."},
     {"ended", method_ended, METH_NOARGS, "ended() -> Future: done when it is complete, has failed or is cancelled."}};
 
@@ -450,6 +467,8 @@ PyGetSetDef getters[] = {
      "(address, status, reason, headers) if it got no further than its proxy, else None. Status 0 is no response.",
      nullptr},
     {"complete", of_exchange<&net::HttpExchange::done>, nullptr, "bool: the response is complete, or it failed.",
+     nullptr},
+    {"is_gathering", get_is_gathering, nullptr, "bool: the part that `gather` has begun still grows. `take` ends that.",
      nullptr},
     {"failed", get_failed, nullptr, "bool: `raise_for_failure` would raise.", nullptr},
     {"minor_version", of_response<&net::HttpResponse::minor_version>, nullptr, "int: 0 for HTTP/1.0, 1 for HTTP/1.1.",

@@ -58,6 +58,10 @@ class Exchange final : private net::HttpExchange::Observer {
   [[nodiscard]] PyObject* submit(PyObject* callback);
   /// The part of the body received since the last call: new bytes, or null with a Python error set.
   [[nodiscard]] PyObject* take();
+  /// Lets the rest of a streamed body arrive in one bytes object, which `take` then returns without a copy.
+  void gather();
+  /// Whether that object is still being filled. Meanwhile, unread bytes do not count as progress.
+  [[nodiscard]] bool is_gathering() const noexcept;
   void send(std::string_view bytes, bool last);
 
   [[nodiscard]] net::HttpExchange& http() noexcept { return http_; }
@@ -107,6 +111,7 @@ class Exchange final : private net::HttpExchange::Observer {
   double total_timeout_;
   Seconds started_at_{0.0};
   Ref large_body_;  // bytes that the body is received into
+  bool is_gathering_ = false;
   Stage stage_ = Stage::created;
 };
 

@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "base/bindings.hpp"
-#include "base/large_bytes.hpp"
 #include "peercore/wire/http/content_decoder.hpp"
 #include "peercore/wire/http/request_writer.hpp"
 #include "peercore/wire/http/target.hpp"
@@ -255,11 +254,6 @@ py::bytes decode_body_prefix(const py::bytes& content_encoding, const py::bytes&
   return wire::http::decode_prefix(std::string_view(content_encoding), std::string_view(body), max_bytes);
 }
 
-py::object room_for_body(std::size_t size) {
-  Ref room = new_large_bytes(size);
-  return room ? steal_or_raise(room.release()) : py::bytes();  // without room, the BytesIO grows as usual
-}
-
 }  // namespace
 
 const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(object).cast<PeerHandle&>().peer; }
@@ -273,7 +267,6 @@ const std::shared_ptr<HttpPeer>& peer_of(PyObject* object) { return py::handle(o
   register_idle_connection(module);
   module.def("decode_body_prefix", &decode_body_prefix, "content_encoding"_a, "body"_a, "max_bytes"_a,
              "Return the first bytes that a body decodes to, or none if it cannot be decoded.");
-  module.def("room_for_body", &room_for_body, "size"_a, "Return uninitialized bytes, to be overwritten in a BytesIO.");
   using Self = const PeerHandle&;
   py::class_<net::HttpLease>(module, "HttpLease", "One connection for several requests, one after the other.")
       .def(py::init<>())

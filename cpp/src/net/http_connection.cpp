@@ -21,6 +21,9 @@ using Kind = Stream::Io::Kind;
 /// Unread bytes of a streamed body at which reading pauses. The socket's buffer and then the peer hold the rest.
 constexpr std::size_t kMaxUnread = 4 * HttpLoop::kReadSize;
 
+/// The largest room for the rest of a streamed body. It bounds the address space that a false Content-Length takes.
+constexpr std::uint64_t kMaxGathered = std::uint64_t{64} << 20U;
+
 /// Each read is decoded at once. This is what gzip can make of one read of zeros.
 constexpr std::uint64_t kMaxDecoded = std::uint64_t{65} << 20U;
 // A larger body is decoded as it arrives, so that it does not block the event loop in one piece.
@@ -290,6 +293,29 @@ void HttpConnection::request_stream_room() noexcept {
   }
 }
 
+bool HttpConnection::gather() {
+  HttpResponse& response = exchange_->response;
+  const bool only_data_follows = exchange_->head_arrived_ && parser_.head().content_length && decoder_ == nullptr;
+  const auto ahead = static_cast<std::size_t>(std::min(parser_.data_ahead(), kMaxGathered));
+  if (!only_data_follows || ahead <= HttpLoop::kReadSize) {
+    return false;
+  }
+  const std::string_view unread = response.content();
+  const std::size_t size = unread.size() + ahead;
+  if (size > response.room.size()) {
+    char* const room = exchange_->observer_->room_for_body(size);
+    if (room == nullptr) {
+      return false;
+    }
+    std::ranges::copy(unread, room);
+    response.room = {room, size};
+    response.in_room = unread.size();
+    response.body = std::string();
+  }
+  resume();
+  return true;
+}
+
 // The rest of a body that has its own room goes there; everything else into the buffer that all share.
 std::span<char> HttpConnection::read_buffer() const noexcept {
   const HttpResponse& response = exchange_->response;
@@ -410,8 +436,9 @@ bool HttpConnection::on_head() {
       return false;
     }
     decoder_ = std::move(decoder).value();
-  } else if (head.content_length && !exchange_->request.streaming && !exchange_->request.head_method) {
-    const auto size = static_cast<std::size_t>(*head.content_length);
+  } else if (head.content_length && !exchange_->request.head_method) {
+    const std::uint64_t most = exchange_->request.streaming ? kMaxUnread : kNoLimit;
+    const auto size = static_cast<std::size_t>(std::min(*head.content_length, most));
     if (char* const room = size > HttpLoop::kReadSize ? exchange_->observer_->room_for_body(size) : nullptr) {
       response.room = {room, size};
       return true;
@@ -444,7 +471,8 @@ bool HttpConnection::on_data(std::string_view data) {
     fail(decoded.error());
     return false;
   }
-  reading_paused_ = exchange_->request.streaming && response.content().size() >= kMaxUnread;
+  const std::size_t max_unread = response.room.empty() ? kMaxUnread : response.room.size();
+  reading_paused_ = exchange_->request.streaming && response.content().size() >= max_unread;
   return true;
 }
 

@@ -350,6 +350,10 @@ std::string HttpOrigin::take_body(HttpExchange& exchange) {
   return taken;
 }
 
+bool HttpOrigin::gather_body(HttpExchange& exchange) {
+  return exchange.request.streaming && exchange.connection_ != nullptr && exchange.connection_->gather();
+}
+
 void HttpOrigin::retire() {
   for (const ConnectionId id : slots_.retire()) {
     drop(id);

@@ -28,6 +28,7 @@ class AiohttpExchange:
     """One attempt through aiohttp, with the interface of `_core.HttpExchange`."""
 
     errno = 0
+    is_gathering = False
     proxy_failure = None
     read_timed_out = False
 
@@ -60,6 +61,9 @@ class AiohttpExchange:
         """Return the part of the body received since the last call."""
         body, self._body = self._body, bytearray()
         return bytes(body)
+
+    def gather(self) -> None:
+        """Do nothing, because aiohttp chooses the sizes of the parts."""
 
     def cancel(self) -> None:
         """End the attempt. Its connection is kept only if the whole body has arrived."""

@@ -11,14 +11,8 @@ import io
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 
-from peercore import _core
-
 MAX_LINE_BYTES = 64 << 20
 """A line is held in memory, and the peer decides where it ends."""
-
-# The sizes of a preallocated buffer. A smaller one would get no huge pages, and would be resident before the body
-# arrives. The upper limit bounds the address space that a false Content-Length takes.
-_MIN_ROOM_BYTES, _MAX_ROOM_BYTES = 4 << 20, 64 << 20
 
 
 class BodyReader:
@@ -97,22 +91,6 @@ class BodyReader:
         """Yield what `readchunk` returns."""
         async for part in self.iter_any():
             yield part, False
-
-    async def _read_expecting(self, size: int) -> bytes:
-        """Like ``read()``, for a body that probably has `size` bytes.
-
-        A large one goes into a buffer with huge pages, because page faults would otherwise take most of the time.
-        """
-        if size < _MIN_ROOM_BYTES:
-            return await self.read()
-        whole = io.BytesIO(_core.room_for_body(min(size, _MAX_ROOM_BYTES)))
-        try:
-            while part := await self.readany():
-                whole.write(part)
-        finally:  # a read that is cancelled loses nothing
-            whole.truncate()
-            self._append(whole.getvalue())
-        return self._take_buffered()
 
     def _take_buffered(self) -> bytes:
         """Remove and return what is buffered, without waiting."""

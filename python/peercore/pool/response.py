@@ -283,8 +283,9 @@ class PooledResponse(_ResponseHead):
     async def read(self) -> bytes:
         """Return the whole decoded body. A repeated call returns the same bytes."""
         if self._body is None:
-            expected_size = 0 if self.closed else self.content_length  # a closed response receives nothing more
-            self._body = await self.content._read_expecting(expected_size or 0)
+            if not self.closed:
+                await self._source.gather()
+            self._body = await self.content.read()
         return self._body
 
     def get_encoding(self) -> str:
@@ -396,6 +397,12 @@ class _Source:
         self._exchange = exchange
         self._uploading = uploading  # sends the rest of the request's body
         self._loop = asyncio.get_running_loop()
+
+    async def gather(self) -> None:
+        """Let a large body arrive as one part, because joining its parts would cost more than receiving them."""
+        self._exchange.gather()
+        while self._exchange.is_gathering:
+            await self._exchange.progress()
 
     async def next_part(self) -> bytes:
         """Return what has arrived, waiting if nothing has; b"" at the end."""

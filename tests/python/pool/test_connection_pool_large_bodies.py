@@ -6,6 +6,7 @@ import asyncio
 import gzip
 import io
 import random
+import threading
 import tracemalloc
 from typing import Any
 from unittest.mock import patch
@@ -16,12 +17,22 @@ from resident_memory import resident_bytes
 
 from peercore.pool.body import body_of
 from peercore.pool.body_reader import BodyReader
-from peercore.pool.errors import AnswerTooLarge, BodyTruncated
+from peercore.pool.errors import AnswerTooLarge, BodyTruncated, ClientConnectionError
 from peercore.pool.upload import UPLOAD_BUFFER
-from tests.servers.scripted import ScriptedServer, answer, chunked, half_close, json_answer, request, send
+from tests.servers.scripted import (
+    ScriptedServer,
+    answer,
+    chunked,
+    half_close,
+    hang,
+    json_answer,
+    request,
+    send,
+    wait_for,
+)
 
 BODY = random.Random(0).randbytes(3_000_000)
-LARGER_BODY = BODY * 2  # `read()` reserves room for it
+LARGER_BODY = BODY * 2  # its buffer has huge pages
 CHUNKED_HEAD = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
@@ -95,29 +106,62 @@ async def test_read_returns_the_rest_of_a_large_body_whatever_its_declared_lengt
             assert response.content.at_eof()
 
 
-async def test_a_cancelled_read_of_a_large_body_loses_nothing():
-    parts = asyncio.Queue()
-    reader = BodyReader(parts.get)
-    parts.put_nowait(LARGER_BODY[:100])
-    reading = asyncio.create_task(reader._read_expecting(len(LARGER_BODY)))
-    await asyncio.sleep(0)
-    reading.cancel()
-    await asyncio.wait([reading])
-    parts.put_nowait(LARGER_BODY[100:])
-    parts.put_nowait(b"")
-    assert await reader._read_expecting(len(LARGER_BODY)) == LARGER_BODY
+@pytest.mark.parametrize("size", [65_536, 65_537, 262_143, 262_144, 262_145, 330_000, 3_000_000, (65 << 20) + 1])
+async def test_read_returns_a_body_around_each_buffer_size_and_keeps_its_connection(size):
+    body = (BODY * (size // len(BODY) + 1))[:size]
+    with ScriptedServer([request(), send(answer(body)), request(), send(json_answer())]) as server:
+        async with manager_for(server.url) as manager:
+            response = await manager.get(PEER, "/", read_response=False)
+            assert await response.read() == body
+            assert await manager.get(PEER, "/") == OK
+
+
+@pytest.mark.parametrize("goes_on_in_parts", [False, True])
+async def test_a_cancelled_read_of_a_large_body_loses_nothing(goes_on_in_parts):
+    sent, go_on = answer(LARGER_BODY), threading.Event()
+    with ScriptedServer([request(), send(sent[:1_000_000]), wait_for(go_on), send(sent[1_000_000:])]) as server:
+        async with manager_for(server.url) as manager:
+            response = await manager.get(PEER, "/", read_response=False)
+            for _ in range(2):
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(response.read(), 0.05)
+            go_on.set()
+            if goes_on_in_parts:
+                assert b"".join([part async for part in response.iter_chunks()]) == LARGER_BODY
+            else:
+                assert await response.read() == LARGER_BODY
+
+
+async def test_a_read_of_a_large_body_ends_when_its_peer_is_silent_or_the_response_is_released():
+    script = [request(), send(answer(BODY)[:1_000_000]), hang()]
+    with ScriptedServer(script, script) as server:
+        async with manager_for(server.url, read_timeout=0.5) as manager:
+            response = await manager.get(PEER, "/", read_response=False)
+            with pytest.raises(TimeoutError):
+                await response.read()
+
+            response = await manager.get(PEER, "/", read_response=False)
+            reading = asyncio.create_task(response.read())
+            await asyncio.sleep(0)
+            response.release()
+            with pytest.raises(ClientConnectionError, match="released"):
+                await reading
 
 
 @pytest.mark.rss
 @pytest.mark.parametrize("declared", [1 << 20, (4 << 20) - 1, 4 << 20, 1 << 60])
 async def test_a_declared_length_takes_no_memory_before_the_body_arrives(declared):
-    before = resident_bytes()
-    reads = [asyncio.create_task(BodyReader(asyncio.Queue().get)._read_expecting(declared)) for _ in range(50)]
-    await asyncio.sleep(0)
-    grown = resident_bytes() - before
-    for read in reads:
-        read.cancel()
-    await asyncio.wait(reads)
+    script = [request(), send(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % declared), hang()]
+    with ScriptedServer(*[script] * 50) as server:
+        async with manager_for(server.url, max_connections=50) as manager:
+            responses = [await manager.get(PEER, "/", read_response=False) for _ in range(50)]
+            before = resident_bytes()
+            reads = [asyncio.create_task(response.read()) for response in responses]
+            await asyncio.sleep(0)
+            grown = resident_bytes() - before
+            for read in reads:
+                read.cancel()
+            await asyncio.wait(reads)
     assert grown < 25 << 20
 
 
@@ -131,14 +175,18 @@ def reader_of(body: bytes, part_size: int) -> BodyReader:
 
 
 @pytest.mark.rss
-@pytest.mark.parametrize("declared", [0, len(LARGER_BODY)])
-async def test_reading_a_whole_body_does_not_copy_it(declared: int) -> None:
-    tracemalloc.start()
-    try:
-        assert await reader_of(LARGER_BODY, 1 << 16)._read_expecting(declared) == LARGER_BODY
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
+@pytest.mark.parametrize("in_chunks", [False, True])
+async def test_reading_a_whole_body_does_not_copy_it(in_chunks):
+    sent = CHUNKED_HEAD + chunked(LARGER_BODY) if in_chunks else answer(LARGER_BODY)
+    with ScriptedServer([request(), send(sent)]) as server:
+        async with manager_for(server.url) as manager:
+            response = await manager.get(PEER, "/", read_response=False)
+            tracemalloc.start()
+            try:
+                assert await response.read() == LARGER_BODY
+                _, peak = tracemalloc.get_traced_memory()
+            finally:
+                tracemalloc.stop()
     assert peak < 1.5 * len(LARGER_BODY)
 
 

@@ -47,6 +47,8 @@ class HttpConnection final : public IdleLimit::Connection, private Poller::Handl
   bool flush();
   /// Resumes reading after the observer has taken the buffered body.
   void resume();
+  /// As `HttpOrigin::gather_body`. It may end this use of the connection.
+  [[nodiscard]] bool gather();
   /// Whether the peer closed it, or sent unsolicited bytes, while it was idle. Right after the last response, a request
   /// that can be resent is not worth the system call. For any other request, a connection that the peer may be about to
   /// close is stale too.

@@ -86,6 +86,10 @@ class HttpOrigin final : private TimerHeap::Handler {
   /// `streaming`: takes the part of the body received so far, which resumes reading. If that part is in the
   /// observer's room, the result is empty, and the room is no longer written to.
   [[nodiscard]] std::string take_body(HttpExchange& exchange);
+  /// `streaming`: asks the observer for one room for the unread part and up to 64 MiB more, and reads until that is
+  /// full. An earlier room must stay valid during this call. Returns false, and changes nothing, if the rest is short,
+  /// compressed or of unknown length.
+  [[nodiscard]] static bool gather_body(HttpExchange& exchange);
 
   /// Keeps no connection from now on. Pending requests finish, and then their connections close.
   void retire();
