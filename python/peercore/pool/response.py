@@ -283,10 +283,20 @@ class PooledResponse(_ResponseHead):
     async def read(self) -> bytes:
         """Return the whole decoded body. A repeated call returns the same bytes."""
         if self._body is None:
-            if not self.closed:
-                await self._source.gather()
+            if not self.closed and not self.content._unread:  # to join it to buffered bytes, it would be copied
+                await self._gather()
             self._body = await self.content.read()
         return self._body
+
+    async def _gather(self) -> None:
+        """Buffer a large body as one part, because joining its parts would cost more than receiving them."""
+        exchange = self._exchange
+        exchange.gather()
+        try:
+            while exchange.is_gathering:
+                await exchange.progress()
+        finally:  # after a cancellation, this keeps what has arrived, and restores the backpressure
+            self.content._append(exchange.take())
 
     def get_encoding(self) -> str:
         """Return the name of the codec that `text` uses by default."""
@@ -397,12 +407,6 @@ class _Source:
         self._exchange = exchange
         self._uploading = uploading  # sends the rest of the request's body
         self._loop = asyncio.get_running_loop()
-
-    async def gather(self) -> None:
-        """Let a large body arrive as one part, because joining its parts would cost more than receiving them."""
-        self._exchange.gather()
-        while self._exchange.is_gathering:
-            await self._exchange.progress()
 
     async def next_part(self) -> bytes:
         """Return what has arrived, waiting if nothing has; b"" at the end."""

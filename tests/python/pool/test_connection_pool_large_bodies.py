@@ -127,7 +127,10 @@ async def test_a_cancelled_read_of_a_large_body_loses_nothing(goes_on_in_parts):
                     await asyncio.wait_for(response.read(), 0.05)
             go_on.set()
             if goes_on_in_parts:
-                assert b"".join([part async for part in response.iter_chunks()]) == LARGER_BODY
+                await asyncio.sleep(0.1)  # nobody reads, so little more is received
+                parts = [part async for part in response.iter_chunks()]
+                assert b"".join(parts) == LARGER_BODY
+                assert max(map(len, parts)) <= 1_000_000
             else:
                 assert await response.read() == LARGER_BODY
 
@@ -142,10 +145,11 @@ async def test_a_read_of_a_large_body_ends_when_its_peer_is_silent_or_the_respon
 
             response = await manager.get(PEER, "/", read_response=False)
             reading = asyncio.create_task(response.read())
-            await asyncio.sleep(0)
+            await asyncio.sleep(0.05)
             response.release()
             with pytest.raises(ClientConnectionError, match="released"):
                 await reading
+            assert BODY.startswith(await response.content.readany())
 
 
 @pytest.mark.rss
@@ -175,15 +179,17 @@ def reader_of(body: bytes, part_size: int) -> BodyReader:
 
 
 @pytest.mark.rss
-@pytest.mark.parametrize("in_chunks", [False, True])
-async def test_reading_a_whole_body_does_not_copy_it(in_chunks):
+@pytest.mark.parametrize(("in_chunks", "already_read"), [(False, 0), (False, 4), (True, 0)])
+async def test_reading_a_whole_body_does_not_copy_it(in_chunks, already_read):
+    rest = LARGER_BODY[already_read:]
     sent = CHUNKED_HEAD + chunked(LARGER_BODY) if in_chunks else answer(LARGER_BODY)
     with ScriptedServer([request(), send(sent)]) as server:
         async with manager_for(server.url) as manager:
             response = await manager.get(PEER, "/", read_response=False)
+            await response.content.readexactly(already_read)
             tracemalloc.start()
             try:
-                assert await response.read() == LARGER_BODY
+                assert await response.read() == rest
                 _, peak = tracemalloc.get_traced_memory()
             finally:
                 tracemalloc.stop()
