@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import math
-from collections.abc import AsyncIterator, Coroutine, Mapping
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Mapping
 from contextlib import asynccontextmanager, suppress
 from json import JSONDecodeError
 from typing import Annotated, Any, Literal
@@ -74,10 +74,15 @@ async def forward(tenant: Tenant, request: Request) -> Response:
     key, path = routing.prompt_cache_key, request.scope["route"].path
     with fair_priority(tenant) as priority:
         call = router.call(body, capability=model, key=key, priority=priority, wait=5, path=path, read_response=False)
-        response = await while_connected(request, call)
+        return await while_connected(request, relay(call))
+
+
+async def relay(call: Awaitable[Any]) -> Response:
+    response = await call
     media_type = response.headers.get("Content-Type")
     if "Content-Length" in response.headers:
-        return Response(await response.read(), media_type=media_type)
+        async with response:
+            return Response(await response.read(), media_type=media_type)
     headers = {"X-Accel-Buffering": "no"}  # or nginx would hold the tokens back
     return StreamingResponse(response.iter_chunks(), media_type=media_type, headers=headers)
 

@@ -109,7 +109,7 @@ async def serve(stack: AsyncExitStack, handler) -> str:
 
 
 class Model:
-    """An agent whose streams never end. It `sends` "nothing", "headers", "a token" or "a flood"."""
+    """An agent whose streams never end. It `sends` "nothing", "headers", "a length", "a token" or "a flood"."""
 
     def __init__(self, sends: str) -> None:
         self.sends = sends
@@ -120,6 +120,8 @@ class Model:
         self.running += 1
         try:
             response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+            if self.sends == "a length":
+                response.content_length = 1_000_000
             if self.sends != "nothing":
                 await response.prepare(request)
             if self.sends == "a token":

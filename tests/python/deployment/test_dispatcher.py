@@ -316,13 +316,13 @@ async def until_ended(gateway, job_id):
 
 @pytest.mark.integration
 @pytest.mark.usefixtures("without_collector")
-@pytest.mark.parametrize("sends", ["nothing", "headers", "a token", "a flood"])
+@pytest.mark.parametrize("sends", ["nothing", "headers", "a length", "a token", "a flood"])
 async def test_a_client_that_leaves_stops_the_agents_work(gateway, stack, sends, caplog):
     model = Model(sends)
     await gateway.register("model", await serve(stack, model.serve))
     reader, writer = await open_chat(gateway, stack)
     await until(lambda: model.running)
-    if sends != "nothing":
+    if sends not in ("nothing", "a length"):  # a reply with a length is forwarded whole
         assert b"content-type: text/event-stream" in await reader.readuntil(b"\r\n\r\n")
     if sends == "a token":
         await reader.readuntil(b"data: token")

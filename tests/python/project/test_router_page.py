@@ -25,6 +25,7 @@ PAGE = ROOT / "docs/services/message_router.md"
 FILES = files_of(PAGE)
 SERVERS = re.findall(r"^\w+ agent:app .*", PAGE.read_text(), re.M)
 RUN_MAIN = "asyncio.run(main())\n"
+RENEW = re.findall(r"```py\n(.*?)```", PAGE.read_text(), re.S)[0]
 
 # An agent that holds every job until the file `finish` exists.
 HOLDING_AGENT = """
@@ -46,7 +47,8 @@ async def run(job: dict):
 def server_program():
     """Return `dispatcher.py` with the fragments of "Queue jobs" and "Stop gracefully"."""
     sections = PAGE.read_text().partition("## Queue jobs")[2]
-    return "\n".join([FILES["dispatcher.py"].removesuffix(RUN_MAIN), *re.findall(r"```py\n(.*?)```", sections, re.S)])
+    fragments = re.findall(r"```py\n(.*?)```", sections, re.S)
+    return "\n".join([FILES["dispatcher.py"].removesuffix(RUN_MAIN), RENEW, *fragments])
 
 
 def gateway_program():
@@ -58,7 +60,7 @@ def gateway_program():
     )
     [with_worker] = re.findall(r"`(async with pool, .*?)`", page)
     setup = FILES["dispatcher.py"].partition("async def main")[0]
-    return "\n".join([setup, queueing, gateway.replace("async with pool", with_worker)])
+    return "\n".join([setup, RENEW, queueing, gateway.replace("async with pool", with_worker)])
 
 
 def is_listening(port):
