@@ -15,15 +15,14 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
-from typing import NamedTuple
 
 from benchmarks.connection_pool import epoll_server
 from benchmarks.measurements import SUBJECTS, page
-from benchmarks.message_router import dispatch
 from benchmarks.real_payloads import dispatch as real_payloads
+from benchmarks.real_payloads import served
 from benchmarks.run_scale import run_scale
 from benchmarks.webhooks import parts as webhooks
-from benchmarks.webhooks.workloads import ENGLISH, LIVE, SMALL
+from benchmarks.webhooks.workloads import ENGLISH, PYTHON_SEND, SMALL
 from peercore.bench import components, plot
 from peercore.bench.baseline import OURS
 from peercore.bench.harness import installed
@@ -44,43 +43,27 @@ def _bar(label: str, new_label: str) -> Headline:
     return next(bar for bar in BARS if bar.label == label)._replace(label=new_label)
 
 
-class Job(NamedTuple):
-    """A line of the README's table of whole jobs. Each comparison is a row's name and its opponent."""
-
-    label: str
-    component: str
-    fastest: tuple[str, str]
-    aiohttp: tuple[str, str] | None = None
-    baseline: tuple[str, str] | None = None
-
-    def row(self, report: Report, comparison: tuple[str, str]) -> Row:
-        """Return a comparison's row. Raises ValueError if the report lacks it."""
-        (row,) = _rows(report, [Headline(self.label, self.component, *comparison)])
-        return row
+def _dispatch(label: str, row: str) -> Headline:
+    return Headline(label, "dispatch", row, real_payloads.FASTEST)
 
 
-_REALISTIC_DISPATCH = Job(
-    "**Dispatch a 50 kB chat** to one of 1,000 agents, with 1 % of traces sampled",
-    "dispatch",
-    (real_payloads.REALISTIC.name, real_payloads.FASTEST),
+_REALISTIC_DISPATCH = _dispatch(
+    "**Dispatch a 50 kB chat** to one of 1,000 agents, with 1 % of traces sampled", real_payloads.REALISTIC.name
 )
-_SMALL_WEBHOOK = Job(
+_SMALL_WEBHOOK = Headline(
     "**Deliver a 200-byte webhook**, from a durable `enqueue` to its stored delivery",
     "webhooks",
-    (SMALL, webhooks.FASTEST),
-    (LIVE, webhooks.HANDWRITTEN),
-    (LIVE, OURS),
+    SMALL,
+    webhooks.FASTEST,
 )
 JOBS = (
     _REALISTIC_DISPATCH,
-    Job(
-        "Dispatch a small job to one of ten agents",
-        "dispatch",
-        (real_payloads.SMALL_JOB.name, real_payloads.FASTEST),
-        (dispatch.CONCURRENT, dispatch.CAREFUL),
-    ),
+    _dispatch("Dispatch a small job to one of ten agents", real_payloads.SMALL_JOB.name),
+    _dispatch("Serve a 50 kB chat through a minimal gateway on FastAPI, including uvicorn", served.FASTAPI),
+    _dispatch("The same through the [full example gateway](docs/examples/README.md#a-dispatcher)", served.EXAMPLE),
     _SMALL_WEBHOOK,
-    Job("Deliver a webhook with a 50 kB chat", "webhooks", (ENGLISH, webhooks.FASTEST)),
+    Headline("Deliver a webhook with a 50 kB chat", "webhooks", ENGLISH, webhooks.FASTEST),
+    Headline("Pass a durable 200-byte message to a Python function", "webhooks", PYTHON_SEND, webhooks.HANDWRITTEN),
 )
 _CHECK = _bar("check_rate_limit", "Rate limiter: `check_rate_limit`")
 CALLS = (
@@ -145,14 +128,11 @@ def _over_fastest(report: Report, headline: Headline) -> str:
 
 
 def _jobs_table(report: Report) -> str:
-    def line(job: Job) -> tuple[str, ...]:
-        fastest = job.row(report, job.fastest)
-        comparisons = (job.fastest, job.aiohttp, job.baseline)
-        speedups = (f"{times(_speedup(job.row(report, each)))}×" if each else "–" for each in comparisons)
-        return (job.label, figure(fastest.ours, fastest.unit), *speedups)
-
-    headings = ("Whole job", "Time per job", "Speedup over uvloop, orjson and pyreqwest", "Over aiohttp", "Over v1.2")
-    return markdown_table(headings, map(line, JOBS))
+    lines = [
+        (row.name, figure(row.ours, row.unit), figure(row.theirs, row.unit), f"{times(_speedup(row))}×")
+        for row in _rows(report, JOBS)
+    ]
+    return markdown_table(("Whole job", "peercore", "Hand-written Python", "Speedup"), lines)
 
 
 def _calls_table(report: Report) -> str:
@@ -165,7 +145,7 @@ def _calls_table(report: Report) -> str:
 
 
 def _summary(report: Report) -> str:
-    chats, hooks = (times(_speedup(job.row(report, job.fastest))) for job in (_REALISTIC_DISPATCH, _SMALL_WEBHOOK))
+    chats, hooks = (times(_speedup(row)) for row in _rows(report, (_REALISTIC_DISPATCH, _SMALL_WEBHOOK)))
     return (
         "Compared with [hand-written Python on uvloop, orjson and pyreqwest](#speed), and in the same CPU time,\n"
         f"peercore dispatches **{chats}×** as many 50 kB chats to agents, with sampled tracing. It delivers\n"

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from benchmarks import small_deployment
-from benchmarks.webhooks.workloads import WEBHOOKS
+from benchmarks.webhooks.workloads import PYTHON_SEND, WEBHOOKS
 from peercore.bench.baseline import V1_2
 from peercore.bench.connection_pool import CONCURRENT, SINGLE_NGINX
 from peercore.bench.report import Report, Row, Section
@@ -52,17 +52,14 @@ job is queued, because every agent is up. There is no baseline, because v1.2's r
 - The rows of streams and of `call`'s keywords have no rate limit, and run on uvloop. A Python process plays ten models,
   which send an event of about 170 bytes for each token. The alternatives post to the models in turn, without a router.
 - A *gateway*'s time includes its server, uvicorn with uvloop and httptools. Both sides pass the bytes through, to ten
-  agents.
-
-With a 50 kB chat, the [example gateway](../examples/README.md#a-dispatcher) has **0.82×** (0.78–0.86) the speed of that
-Python on FastAPI: 254 µs of CPU time, compared with 208 µs. Both read the tenant and the model, but the Python cannot
-stream, notice that a client has left, keep tenants apart or serve metrics. That is from a separate run of
-`python -m benchmarks.real_payloads.served`, with a development version of 0.15.0 on two cores of an AMD EPYC."""
+  agents. The [example gateway](../examples/README.md#a-dispatcher) and the Python beside it also read the tenant and
+  the model. That Python cannot stream, notice that a client has left, keep tenants apart or serve metrics."""
 
 _WEBHOOKS = """Each row shows the sending process's CPU time for one message, from its durable `enqueue` until its
 delivery is stored. The PostgreSQL rows add the database server's CPU time. Unless a row says otherwise, 100 concurrent
-producers enqueue payloads of 200 bytes, all sides use SQLite in WAL mode, and peercore runs an `HttpDeliveryWorker`
-with its defaults. The receiver is nginx on loopback. The backlog's rows exclude the enqueues.
+producers enqueue payloads of 200 bytes, and peercore runs an `HttpDeliveryWorker` on SQLite, both with their defaults.
+The alternatives use WAL mode for 200 bytes, and the default journal for large payloads, which is faster then.
+The receiver is nginx on loopback. The backlog's rows exclude the enqueues.
 
 - The hand-written outbox has one `sqlite3` writer thread with group commit, batched reads, and one aiohttp request at a
   time for each recipient. It does less than peercore: it has no leases, no retries and no bound on duplicates.
@@ -73,10 +70,7 @@ with its defaults. The receiver is nginx on loopback. The backlog's rows exclude
 - For plain HTTP, nginx also plays the proxy. *The manual's recipe* tunnels through Squid, whose CPU time is excluded,
   and has the options and hooks of the example service, whose customers are all in its cache.
 - With one webhook every 4.5 s, each recipient first gets an untimed one, and nginx sends no `Keep-Alive` header.
-
-A `DeliveryWorker` with an async `send` that does nothing has **0.57×** (0.49–0.59) the speed of the hand-written outbox
-that only parses each payload: 22.0 µs of CPU time for a message, compared with 12.5 µs. That is from a separate run of
-`python -m benchmarks.webhooks send`, with a development version of 0.15.0 on two cores of an AMD EPYC."""
+- Beside the `DeliveryWorker` whose `send` does nothing, the hand-written outbox only parses each payload."""
 
 _REGISTRY = """`on_gossip` benefits from batching. A message with a single new entry takes about as long as in the
 baseline.
@@ -121,7 +115,7 @@ function. In the second, peercore sends to ten targets concurrently, and the bas
 
 SUBJECTS = {
     "dispatch": Subject("A whole dispatch", note=_DISPATCH),
-    "webhooks": Subject("A webhook's whole path", tuple(WEBHOOKS), _WEBHOOKS),
+    "webhooks": Subject("A webhook's whole path", (*WEBHOOKS, PYTHON_SEND), _WEBHOOKS),
     "rate_limiter": Subject(
         "The rate limiter",
         ("whole server", "check_rate_limit, all admitted", "other libraries", "shared memory", "Redis"),

@@ -23,7 +23,6 @@ from typing import Any
 from uuid import uuid4
 
 _SCHEMA = """
-PRAGMA journal_mode=WAL;
 PRAGMA synchronous=FULL;
 CREATE TABLE outbox (id INTEGER PRIMARY KEY, message_id TEXT, recipient TEXT, body BLOB, delivered INTEGER DEFAULT 0);
 """

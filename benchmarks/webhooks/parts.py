@@ -39,6 +39,7 @@ HANDWRITTEN = "hand-written outbox"
 FASTEST = "outbox with orjson and pyreqwest"
 PLAIN = "the plain live stream"
 ONCE = "registering once"
+DEFAULT_JOURNAL = "the default journal"
 AS_JSON = "post(json=)"
 BYTES = "post(data=bytes), 100 in flight"
 _UNIT = "µs CPU"
@@ -78,6 +79,8 @@ def _outbox_rows(name: str, bench: WebhookBench) -> list[Row]:
     whole = WORKLOADS[name]
     if name == REGISTERING:
         return [row(whole, side(ONCE, Testbed.open_peercore, whole._replace(registers="once")))]
+    if whole.store == "wal":
+        return [row(whole, side(DEFAULT_JOURNAL, Testbed.open_peercore, whole._replace(store="file")))]
     if name not in (LIVE, FEW, BACKLOG, ONE, SPARSE, PYTHON_SEND):
         return [row(whole, side(PLAIN, Testbed.open_peercore, WEBHOOKS[LIVE]))]
     handwritten = row(whole, side(HANDWRITTEN, Testbed.open_handwritten, whole), _DOES_LESS)

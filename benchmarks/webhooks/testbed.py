@@ -13,10 +13,11 @@ from __future__ import annotations
 import asyncio
 import itertools
 import shutil
+import sqlite3
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -123,14 +124,16 @@ class Testbed:
     async def open_handwritten(self, workload: Workload) -> Outbox:
         """Return the hand-written outbox on an empty file."""
         if not workload.uses_http:
-            return FunctionOutbox(self._new_file(), self._urls(workload))
+            return FunctionOutbox(self._new_tuned_file(workload), self._urls(workload))
         tls = ssl.create_default_context(cafile=self._ca_file) if workload.uses_tls else None
-        return AiohttpOutbox(self._new_file(), self._urls(workload), tls)
+        return AiohttpOutbox(self._new_tuned_file(workload), self._urls(workload), tls)
 
     async def open_fastest(self, workload: Workload) -> Outbox:
         """Return the hand-written outbox with the fastest libraries, on an empty file."""
         kind = FastestOutbox if workload.sampled is None else TracedFastestOutbox
-        return kind(self._new_file(), self._urls(workload), outboxes.signature if workload.signs else None)
+        return kind(
+            self._new_tuned_file(workload), self._urls(workload), outboxes.signature if workload.signs else None
+        )
 
     async def open_baseline(self, workload: Workload) -> Outbox:
         """Return v1.2's outbox on an empty file."""
@@ -156,6 +159,14 @@ class Testbed:
 
     def _new_file(self) -> Path:
         return self._sample_folder / "outbox.db"
+
+    def _new_tuned_file(self, workload: Workload) -> Path:
+        """Return a file in the journal mode that suits a hand-written outbox. WAL writes a large payload twice."""
+        path = self._new_file()
+        if not workload.kind:
+            with closing(sqlite3.connect(path)) as connection:
+                connection.execute("PRAGMA journal_mode=WAL")
+        return path
 
     def _server_cpu_ns(self, workload: Workload) -> float:
         return self._postgres.cpu_time_ns() if workload.store == "postgres" else 0.0

@@ -24,7 +24,7 @@ class Workload(NamedTuple):
     sampled: float | None = None  # the share of traces that are sampled; None sets no tracer provider
     uses_tls: bool = False
     signs: bool = False  # with an HMAC in a header, and a token in the URL's query
-    store: Literal["wal", "default journal", "postgres", "memory"] = "wal"
+    store: Literal["file", "wal", "postgres", "memory"] = "file"
     uses_proxy: bool = False
     follows_recipe: bool = False  # with the options and the `headers` function of the manual's example service
     registers: Literal["", "once", "each time"] = ""  # with only that function, and when the peer is registered
@@ -47,7 +47,8 @@ SIGNED = "Webhooks: the live stream with an HMAC and a query"
 SECURE = "Webhooks: the live stream with an HMAC over https"
 PROXIED = "Webhooks: the live stream through a proxy"
 RECIPE = "Webhooks: the manual's recipe, with an HMAC over https, through Squid and without order"
-DEFAULT_JOURNAL = "Webhooks: the live stream with the default journal"
+WAL = "Webhooks: the live stream in WAL mode"
+LARGE_WAL = "Webhooks: chats of 50 kB in WAL mode"
 POSTGRES = "Webhooks: the live stream on PostgreSQL, with the server's CPU time"
 POSTGRES_ONE = "Webhooks: one recipient on PostgreSQL, with the server's CPU time"
 SPARSE = "Webhooks: one every 4.5 s for each of 100 recipients, over https"
@@ -78,7 +79,8 @@ WEBHOOKS = {
     SECURE: Workload("https", signs=True, uses_tls=True),
     PROXIED: Workload("proxy", uses_proxy=True, messages=4000),
     RECIPE: Workload("recipe", signs=True, uses_tls=True, uses_proxy=True, follows_recipe=True),
-    DEFAULT_JOURNAL: Workload("journal", store="default journal"),
+    WAL: Workload("wal", store="wal"),
+    LARGE_WAL: Workload("large-wal", store="wal", kind="English", messages=1500),
     POSTGRES: Workload("postgres", store="postgres", messages=4000),
     POSTGRES_ONE: Workload("postgres-one", store="postgres", recipients=1, messages=2000),
     SPARSE: Workload("sparse", messages=100, gap_s=4.5, uses_tls=True),
@@ -93,4 +95,4 @@ WORKLOADS = WEBHOOKS | {
     PYTHON_SEND: Workload("send", uses_http=False),
     MESSAGE_QUEUE: Workload("memory", recipients=10, is_backlog=True, store="memory", uses_http=False),
 }
-"""The recorded rows, further ones, and the other users of the same outbox."""
+"""The webhooks, a further row, and the other users of the same outbox."""

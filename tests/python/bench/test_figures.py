@@ -85,7 +85,7 @@ def test_a_whole_job_beside_the_fastest_python_leads_the_readme_and_is_required(
     readme = texts(copy)[1].splitlines()
     assert "**7.7×**" in "".join(readme[:FIRST_SCREEN])
     (shown,) = [each for each in readme if each.startswith(f"| {line}")]
-    assert " | 12.5 µs CPU | 7.7× | " in shown
+    assert " | 12.5 µs CPU | 96.2 µs CPU | 7.7× |" in shown
 
 
 @pytest.mark.extended
@@ -97,7 +97,7 @@ def test_the_whole_jobs_are_measured_under_their_recorded_names(component):
     # orjson and pyreqwest are only in the `bench` extra.
     names = {(row.name, row.opponent) for row in measured.rows if not row.absent}
     assert names <= {(row.name, row.opponent) for row in load(ROOT / FIGURES).rows}
-    assert {job.aiohttp for job in JOBS if job.component == component and job.aiohttp} <= names
+    assert {job.row for job in JOBS if job.component == component} <= {row.name for row in measured.rows}
 
 
 @pytest.mark.parametrize("marker", ["<!-- summary -->", "<!-- jobs -->", "<!-- calls -->"])
