@@ -10,11 +10,13 @@ from typing import Any
 
 import pytest
 
-from benchmarks.figures import FIGURES, JOBS, MEASUREMENTS, PLOT, README, caption, load, update
+from benchmarks.figures import FIGURES, MEASUREMENTS, PLOT, README, caption, load, update
 from benchmarks.measurements import SUBJECTS
+from benchmarks.message_router.dispatch import CAREFUL, CONCURRENT
 from benchmarks.real_payloads.dispatch import FASTEST, REALISTIC
 from benchmarks.webhooks.parts import FASTEST as FASTEST_OUTBOX
-from benchmarks.webhooks.workloads import SMALL
+from benchmarks.webhooks.parts import HANDWRITTEN
+from benchmarks.webhooks.workloads import LIVE, PYTHON_SEND, SMALL
 from peercore.bench import components
 from peercore.bench.scale import QUICK
 
@@ -91,13 +93,16 @@ def test_a_whole_job_beside_the_fastest_python_leads_the_readme_and_is_required(
 @pytest.mark.extended
 @pytest.mark.slow
 @pytest.mark.usefixtures("nginx_server")
-@pytest.mark.parametrize("component", ["dispatch", "webhooks"])
-def test_the_whole_jobs_are_measured_under_their_recorded_names(component):
+@pytest.mark.parametrize(
+    ("component", "always_measured"),
+    [("dispatch", {(CONCURRENT, CAREFUL)}), ("webhooks", {(LIVE, HANDWRITTEN), (PYTHON_SEND, HANDWRITTEN)})],
+)
+def test_the_whole_jobs_are_measured_under_their_recorded_names(component, always_measured):
     measured = components.run({component: SUBJECTS[component].parts}, None, None, QUICK, print)
     # orjson and pyreqwest are only in the `bench` extra.
     names = {(row.name, row.opponent) for row in measured.rows if not row.absent}
     assert names <= {(row.name, row.opponent) for row in load(ROOT / FIGURES).rows}
-    assert {job.row for job in JOBS if job.component == component} <= {row.name for row in measured.rows}
+    assert always_measured <= names
 
 
 @pytest.mark.parametrize("marker", ["<!-- summary -->", "<!-- jobs -->", "<!-- calls -->"])
