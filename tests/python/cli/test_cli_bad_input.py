@@ -287,7 +287,7 @@ PRINTING = {
     "agent id": ["--identity", "new.pem"],
     **{f"dht {name}".strip(): ["--help"] for name in ("", "find", "get", "set")},
     "dht serve": ["--listen", "udp://127.0.0.1:0"],
-    "bench": ["--json", "-"],
+    "bench": ["--quick", "--json", "-"],  # a development build refuses any other run
     "dashboard": [],
     "demo": ["--help"],
     "doctor": [],
