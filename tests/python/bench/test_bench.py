@@ -292,6 +292,5 @@ def test_every_part_runs_in_a_checkout(component: str) -> None:
     skipped_parts = [row for row in report["rows"] if row["absent"] == "not installed" and not row["unit"]]
     assert not skipped_parts
     alternatives = [each._replace(row=row) for each, (row, _) in OTHER_CALLS.items()]
-    headlines = {stem(each.row) for each in (*BARS, *CALLS, *alternatives) if each.component == component}
-    headlines |= {stem(job.fastest[0]) for job in JOBS if job.component == component}
+    headlines = {stem(each.row) for each in (*BARS, *CALLS, *JOBS, *alternatives) if each.component == component}
     assert headlines <= {stem(row["name"]) for row in report["rows"]}
