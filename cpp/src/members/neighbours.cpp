@@ -96,6 +96,16 @@ void Membership::introduce(const Id& to, const Item& greeting) {
   send(to, {Kind::digests});
 }
 
+// A doubt that arose while this member had no contacts has reached nobody, and digests do not cover a status. Its
+// subject would count as dead without having had a chance to refute.
+void Membership::tell_doubts(const Id& to) {
+  for (const auto& [id, has_refused] : suspects_) {
+    if (id == to || status_of(id) == Status::doubted) {
+      tell(to, id, false);
+    }
+  }
+}
+
 void Membership::on_greeting(const Id& from, const Item& item) {
   const bool is_hello = item.kind == Kind::hello;
   if (is_hello && item.number == kForcedHello) {
@@ -113,6 +123,7 @@ void Membership::on_greeting(const Id& from, const Item& item) {
     drop(from);  // a hello from a neighbour means that it has dropped us, so the exchange starts again
   }
   Contact& contact = contacts_[from] = {.phase = Phase::exchanging, .heard_at = now_};
+  tell_doubts(from);
   if (is_hello) {
     introduce(from, {Kind::welcome});
     return;

@@ -1,3 +1,5 @@
+#include <set>
+
 #include "members/one_member.hpp"
 
 namespace peercore::members::testing {
@@ -15,6 +17,30 @@ TEST_F(MembershipTest, OnlySuccessorsThatListenAreDialled) {
 TEST_F(MembershipTest, APeerWithoutARecordBecomesNoNeighbour) {
   ASSERT_TRUE(receive({Kind::welcome}) && receive(kFirstAck));
   EXPECT_FALSE(member.is_in_contact(id_of(1)));
+}
+
+class GreetingTest : public MembershipTest, public ::testing::WithParamInterface<Kind> {};
+INSTANTIATE_TEST_SUITE_P(Kinds, GreetingTest, ::testing::Values(Kind::hello, Kind::welcome));
+
+TEST_P(GreetingTest, ANewContactLearnsTheDoubtsThatNobodyWasTold) {
+  hear(record_of(1));
+  hear(record_of(2));
+  for (const Id& id : member.poll().dials) {
+    member.on_link(id, false);
+  }
+  ASSERT_TRUE(member.poll().frames.empty());
+
+  ASSERT_TRUE(receive({GetParam()}));
+
+  const Effects effects = member.poll();
+  ASSERT_EQ(effects.frames.size(), 1U);
+  std::set<Id> doubted;
+  for (const Item& item : parse(effects.frames[0].second).value_or(std::vector<Item>())) {
+    if (item.kind == Kind::news && item.state.status == Status::doubted) {
+      doubted.insert(item.id);
+    }
+  }
+  EXPECT_EQ(doubted, (std::set{id_of(1), id_of(2)}));
 }
 
 }  // namespace

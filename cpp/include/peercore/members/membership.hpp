@@ -160,6 +160,7 @@ class Membership {
   void on_greeting(const Id& from, const Item& item);
   void on_exchanged(const Id& peer, Contact& contact);
   void introduce(const Id& to, const Item& greeting);
+  void tell_doubts(const Id& to);
   void part(const Id& peer);
   void drop(const Id& peer);
   void choose_neighbours();
