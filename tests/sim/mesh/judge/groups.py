@@ -228,4 +228,6 @@ def _is_retried(run: Run) -> bool:
 def _may_be_undone(run: Run) -> bool:
     """Return whether a member's disk may have forgotten that it has handled a message."""
     host = run.app.host
+    if any(run.app.ended_at <= each.ended for each in hits(host, [FULL_DISK], run.ended, run.ended)):
+        return True
     return bool(hits(host, [POWER], run.ended, run.ended + WRITEBACK_S) or hits(host, [RESTORE], run.begun, run.ended))

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from peercore import Mesh
+from tests.sim.mesh.judge.faults import SLOW_DISK, hits
 from tests.sim.mesh.judge.judge import Finding
 from tests.sim.mesh.judge.records import KILLED, Killed, Operation, Provoked, Run, Script, Span, now
 
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 
 _LINGER_S = 0.1
 """After a stop, what still waits for the mesh gets so long to notice."""
+_SLOW_WRITES_S = 10.0
+"""On a slow disk, an operation gets so much longer to finish the transactions that it has begun."""
 
 
 @dataclass(frozen=True)
@@ -186,6 +189,9 @@ class App:
         await self.mesh.stop()
         self.ended_at = min(self.ended_at, now())
         await asyncio.sleep(_LINGER_S)
+        has_only_operations = self.under_way and all(isinstance(each, Operation) for each in self.under_way)
+        if has_only_operations and hits(self.host, [SLOW_DISK], self.stop_called_at, now()):
+            await asyncio.sleep(_SLOW_WRITES_S)
         waiting = [each for each in self.under_way if each.pauses_until < self.ended_at]
         self.check("stop-ends-all", not waiting, f"{self} has stopped", *waiting)
         while self._tasks:
