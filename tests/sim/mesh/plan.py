@@ -19,7 +19,7 @@ MANY_REPLICAS_SEED = 2000
 FIXED_SEEDS = (
     *(1039, 1044, 1052, 1015, 1018, 1072, 1050, 1040, 1057, 1078, 1013, 1032, 1024),
     *(1014, 1025, 1082, 1088, 1070, 1058, 1017, 1061, 1045, 1064, 1004, 1076, 1021),
-    *(1041, 1033, 1087, MANY_REPLICAS_SEED),
+    *(1041, 1033, 1087, 1331413725, MANY_REPLICAS_SEED),
 )
 """Those of `make sim`. They were picked from a search to give each rule several cases at little cost."""
 

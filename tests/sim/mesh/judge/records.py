@@ -74,6 +74,7 @@ class Span:
         self.outcome: str | None = None
         self.error: BaseException | None = None
         self.pauses_until = 0.0  # meanwhile the program sleeps, and does not wait for the mesh
+        self.may_write_after_stop = False
 
     @contextmanager
     def recording(self) -> Iterator[None]:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _LINGER_S = 0.1
 """After a stop, what still waits for the mesh gets so long to notice."""
 _SLOW_WRITES_S = 10.0
-"""On a slow disk, an operation gets so much longer to finish the transactions that it has begun."""
+"""The extra time in which a `replay` or `discard` may finish its writes on a slow disk."""
 
 
 @dataclass(frozen=True)
@@ -189,8 +189,8 @@ class App:
         await self.mesh.stop()
         self.ended_at = min(self.ended_at, now())
         await asyncio.sleep(_LINGER_S)
-        has_only_operations = self.under_way and all(isinstance(each, Operation) for each in self.under_way)
-        if has_only_operations and hits(self.host, [SLOW_DISK], self.stop_called_at, now()):
+        is_only_writing = self.under_way and all(each.may_write_after_stop for each in self.under_way)
+        if is_only_writing and hits(self.host, [SLOW_DISK], self.stop_called_at, now()):
             await asyncio.sleep(_SLOW_WRITES_S)
         waiting = [each for each in self.under_way if each.pauses_until < self.ended_at]
         self.check("stop-ends-all", not waiting, f"{self} has stopped", *waiting)

@@ -143,6 +143,7 @@ class Mail(Subject):
     @Work(0.6, chance=0.8)
     async def resolve_a_dead_letter(self, step: Step) -> None:
         operation = Operation(step, "replay or discard")
+        operation.may_write_after_stop = True  # the stop does not wait for a transaction on the dead letters
         with operation.attempt():
             if letters := await self._dead_letters_of(step.app):
                 step.app.check_alive()
